@@ -15,12 +15,12 @@ from bench.harness.clients import HTTPClient, complete_events
 from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
-from restante.storage.tables.inbox import agent_inbox, archived_event, event_content
+from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent
 from testkit.group import start_group
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand
 
-ARCHIVE = archived_event.name
+ARCHIVE = ArchivedEvent.__tablename__
 EMPTY_CLAIMS = 500
 STORAGE_EVENTS = 20_000
 
@@ -92,7 +92,10 @@ def _print_empty_claim_cost(server: Server, app: RestanteServer) -> None:
 
 def _print_storage(server: Server, app: RestanteServer) -> None:
     """Print the bytes that an event with a 300-byte payload takes in tables and in the binary log."""
-    tables, settings = (agent_inbox.name, event_content.name), dict(app.served.settings)
+    tables, settings = (
+        (InboxEvent.__tablename__, EventContent.__tablename__),
+        dict(app.served.settings),
+    )
 
     def maintain() -> None:
         RestanteCommand(app.url, settings=settings).run("maintain", "--once", timeout_seconds=300)

@@ -13,10 +13,10 @@ import sqlalchemy as sa
 from alembic import context
 from flask import current_app
 
+from restante.models import metadata
+from restante.models.base import TABLE_PREFIX
 from restante.storage import migrate
 from restante.storage.diagnostics import check_connection
-from restante.storage.tables import metadata
-from restante.storage.types import TABLE_PREFIX
 from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
 
 MIGRATIONS = Path(context.script.dir)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol
 
-from restante.session import Session
+from sqlalchemy.orm import Session
 
 MAX_CLAIM_SECONDS = 86_400
 """The longest time for which an event can stay claimed, including renewals."""

@@ -11,9 +11,10 @@ from datetime import datetime
 from enum import StrEnum
 from typing import NamedTuple
 
+from sqlalchemy.orm import Session
+
 from restante.context import context
-from restante.session import Session
-from restante.storage.ids import is_self_test
+from restante.ids import is_self_test
 from restante.storage.transaction import TransactionLocal, after_commit
 
 _MEASUREMENTS: TransactionLocal[list[Measurement]] = TransactionLocal()

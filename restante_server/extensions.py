@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from flask import Flask, Request, current_app
+from flask import Flask, Request, current_app, has_request_context
 from flask.sessions import NullSession, SessionInterface
 from flask_htmx import HTMX
 from flask_login import LoginManager, current_user
@@ -22,7 +22,8 @@ from flask_migrate import Migrate
 from flask_sqlalchemy import SQLAlchemy
 from gevent import Timeout, idle, monkey
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
-from sqlalchemy import orm
+from sqlalchemy import Engine
+from sqlalchemy.orm import Session
 
 from restante.accounts.origins import AllowedOrigins
 from restante.audit.repeats import RepeatSummarizer
@@ -48,18 +49,17 @@ from restante.egress.connection import (
 from restante.inbox.publishing.reachability import ReachabilityCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
+from restante.models import Model
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.waiting import WaitingRequests
 from restante.reporting.stats.counters import CounterBuffer
 from restante.semaphore import Owner
-from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
 from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
-from restante.storage.session import OrmSession
-from restante.storage.tables import metadata
+from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets
@@ -87,7 +87,8 @@ MAX_YIELD_SECONDS = 0.01
 """The longest time for which a busy process delays a group commit to read more requests."""
 
 
-db = SQLAlchemy(metadata=metadata)
+db = SQLAlchemy(model_class=Model, session_options=dict(SESSION_OPTIONS), disable_autonaming=True)
+guard_objects(db.session)
 migrate = Migrate()
 login_manager = LoginManager()
 htmx = HTMX()
@@ -205,6 +206,7 @@ def install(app: Flask, settings: Settings) -> AppState:
             context=engine_context,
             gate=partial(use_connection, is_sqlite=settings.embedded),
             on_postponed=leave_queue,
+            session_factory=_create_session,
         )
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)
@@ -279,21 +281,19 @@ def _install_console_extensions(app: Flask) -> None:
     htmx.init_app(app)
 
 
-def get_db_session() -> Session:
-    """Return the transaction of `run_in_db_session`, for callbacks that are not passed a session."""
-    return OrmSession(db.session())
+def _create_session(bind: Engine, info: dict[Any, Any]) -> Session:
+    """Return an empty `db.session`. Background jobs have no request, and get their own session."""
+    if not has_request_context() or (db.session.registry.has() and db.session().in_transaction()):
+        return create_session(bind=bind, info=info)
+    db.session.remove()
+    session = db.session(info=info)
+    session.begin()
+    return session
 
 
-def run_in_db_session(work: Callable[[Session], T]) -> T:
+def run_transaction(work: Callable[[Session], T]) -> T:
     """Run `work` in one transaction on `db.session`, with the retries and hooks of `Database.run`."""
-
-    def open_session(info: dict[Any, Any]) -> orm.Session:
-        db.session.remove()
-        session = db.session(info=info)
-        session.begin()
-        return session
-
-    return app_state().database.run(work, open_session=open_session)
+    return app_state().database.run(work)
 
 
 def _make_oidc_flow(settings: Settings, database: Database, egress: Egress) -> OidcFlow | None:

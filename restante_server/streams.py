@@ -11,10 +11,10 @@ from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 
 from restante.auth.access_tokens import Claims
+from restante.ids import new_id
 from restante.notifications.hub import Hub, Subscription
 from restante.notifications.notify import NEW_GRANTS, OUTCOME, Notification
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
-from restante.storage.ids import new_id
 from restante_server.client_socket import ClientSocket
 
 STREAMS_PER_FREE_PLACE = 4

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from restante.storage.ids import Prefix, encode_id
+from restante.ids import Prefix, encode_id
 from restante.webhooks.delivery import Delivery, DeliveryResult
 from restante.webhooks.relay import DeliverySpan, Tracing, untraced
 from restante.webhooks.scheduler import CallbackLease

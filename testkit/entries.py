@@ -8,24 +8,18 @@ from sqlalchemy import Connection, Select, Table, insert, select
 
 from restante.inbox.indexes import AT_ONCE
 from restante.lifecycle import State
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    lease_entry,
-    ordering_key,
-    queue_entry,
-    timer_entry,
-)
+from restante.models.inbox import InboxEvent, LeaseEntry, OrderingKey, QueueEntry, TimerEntry
 
-_STATE = agent_inbox.c.state
+_STATE = InboxEvent.state
 _HAS_ENTRY: dict[Table, Any] = {
-    queue_entry: _STATE.not_in([State.CLAIMED.value, State.COMPLETED.value]),
-    lease_entry: State.CLAIMED.value == _STATE,
-    timer_entry: agent_inbox.c.due_at.is_not(None) & (State.CLAIMED.value != _STATE),
+    QueueEntry.__table__: _STATE.not_in([State.CLAIMED.value, State.COMPLETED.value]),
+    LeaseEntry.__table__: State.CLAIMED.value == _STATE,
+    TimerEntry.__table__: InboxEvent.due_at.is_not(None) & (State.CLAIMED.value != _STATE),
 }
-_COMPLETED_HEADS = select(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number).where(
-    agent_inbox.c.recipient_id == ordering_key.c.recipient_id,
-    agent_inbox.c.sequence_number == ordering_key.c.head_sequence,
-    agent_inbox.c.state == State.COMPLETED.value,
+_COMPLETED_HEADS = select(InboxEvent.recipient_id, InboxEvent.sequence_number).where(
+    InboxEvent.recipient_id == OrderingKey.recipient_id,
+    InboxEvent.sequence_number == OrderingKey.head_sequence,
+    InboxEvent.state == State.COMPLETED.value,
 )
 
 
@@ -34,7 +28,7 @@ def find_wrong_entries(connection: Connection) -> list[str]:
     wrong = []
     for table in _HAS_ENTRY:
         expected: set[Any] = set(connection.execute(_select_expected(table)))
-        if table is timer_entry:
+        if table is TimerEntry.__table__:
             expected |= {(id_, AT_ONCE, n) for id_, n in connection.execute(_COMPLETED_HEADS)}
         stored = set(connection.execute(select(table)))
         wrong += [f"{table.name} lacks {row}." for row in expected - stored]
@@ -50,4 +44,6 @@ def insert_missing_entries(connection: Connection, *conditions: Any) -> None:
 
 
 def _select_expected(table: Table) -> Select[Any]:
-    return select(*(agent_inbox.c[column.name] for column in table.c)).where(_HAS_ENTRY[table])
+    return select(*(InboxEvent.__table__.c[column.name] for column in table.c)).where(
+        _HAS_ENTRY[table]
+    )

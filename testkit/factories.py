@@ -12,11 +12,14 @@ from typing import Any, TypeVar
 
 import orjson
 from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.enrollment import add_client_secret
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.ids import Prefix, decode_id, new_id
 from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
@@ -34,14 +37,12 @@ from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
 from restante.lifecycle import State
+from restante.models.accounts import Client, GrantedScope
+from restante.models.inbox import Inbox, InboxEvent, ScheduledEvent
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.quarantine import redrive
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, new_id
-from restante.storage.tables.accounts import granted_scope, principal, project, tenant
-from restante.storage.tables.inbox import agent_inbox, inbox, scheduled_event
 from restante.storage.transaction import Database
 
 T = TypeVar("T")
@@ -116,9 +117,9 @@ def make_tenant(database: Database, *slugs: str, on_quarantine: str = "skip") ->
     def work(session: Session) -> None:
         now, connection = database_now(session), session.connection()
         row = {"tenant_id": tenant_id, "name": tenant_id.hex(), "created_at": now}
-        connection.execute(insert(tenant), row | {"require_signatures": False})
+        connection.execute(insert(models.accounts.Tenant), row | {"require_signatures": False})
         connection.execute(
-            insert(project),
+            insert(models.accounts.Project),
             [
                 {
                     "project_id": p.id,
@@ -143,7 +144,7 @@ def make_tenant(database: Database, *slugs: str, on_quarantine: str = "skip") ->
 def _write_principal(session: Session, new_principal: Principal) -> None:
     now, connection = database_now(session), session.connection()
     connection.execute(
-        insert(principal),
+        insert(Client),
         {
             "principal_id": new_principal.id,
             "tenant_id": new_principal.tenant_id,
@@ -157,7 +158,7 @@ def _write_principal(session: Session, new_principal: Principal) -> None:
             {"principal_id": new_principal.id, "scope": str(scope)}
             for scope in new_principal.scopes
         ]
-        connection.execute(insert(granted_scope), rows)
+        connection.execute(insert(GrantedScope), rows)
     if new_principal.kind is PrincipalKind.AGENT:
         add_client_secret(session, new_principal.id)
         row = {
@@ -165,7 +166,7 @@ def _write_principal(session: Session, new_principal: Principal) -> None:
             "tenant_id": new_principal.tenant_id,
             "epoch": new_id(),
         }
-        connection.execute(insert(inbox), row)
+        connection.execute(insert(Inbox), row)
 
 
 @dataclass
@@ -183,6 +184,10 @@ class AgentInbox:
     def run(self, work: Callable[[Session], T]) -> T:
         return self.database.run(work)
 
+    def deliver(self, work: Callable[[Session], T]) -> T:
+        """Run a publish, claim or settlement in the session that the server uses for it."""
+        return self.database.run(work, delivery=True)
+
     def only(self, *slugs: str) -> AgentInbox:
         """Return the same agent with a token limited to the given projects."""
         scopes = {
@@ -196,7 +201,7 @@ class AgentInbox:
 
     def set_limits(self, **columns: Any) -> None:
         """Update the agent's row: `paused`, `max_in_flight`, `max_pending` or `status`."""
-        statement = update(principal).where(principal.c.principal_id == self.id).values(columns)
+        statement = update(Client).where(Client.principal_id == self.id).values(columns)
         self.run(lambda session: session.execute(statement))
 
     def removing(self) -> Callable[[Session], object]:
@@ -217,14 +222,14 @@ class AgentInbox:
     ) -> list[Published]:
         by, listed = producer or self.tenant.service, list(publications)
         # Allow tests to publish the reserved type `work_assignment`.
-        return self.run(lambda s: publish(s, by, listed, server_type="work_assignment"))
+        return self.deliver(lambda s: publish(s, by, listed, server_type="work_assignment"))
 
     def claim(self, *slugs: str, **fields: Any) -> ClaimResult:
         """Claim in the given projects (default: all that the token allows)."""
         covered = self.agent.require_any(ScopeAction.CLAIM)
         projects = tuple(p for p in covered if not slugs or p.slug in slugs)
         request = ClaimOptions(projects=projects, **fields)
-        return self.run(lambda session: claim(session, self.agent, request))
+        return self.deliver(lambda session: claim(session, self.agent, request))
 
     def take(self, *slugs: str, **fields: Any) -> list[Event]:
         """Claim and return the parsed events."""
@@ -250,14 +255,14 @@ class AgentInbox:
             [event.id for event in running],
             {event.id: Failure("late", "it broke") for event in failed},
         )
-        result = self.run(lambda session: resume_claim(session, self.agent, request, runs))
+        result = self.deliver(lambda session: resume_claim(session, self.agent, request, runs))
         return [Event.of(text) for text in result.events]
 
     def settle(self, *settlements: Settlement) -> list[Any]:
-        return self.run(lambda session: settle_many(session, self.agent, settlements))
+        return self.deliver(lambda session: settle_many(session, self.agent, settlements))
 
     def order(self, order: Settlement) -> dict[str, Any]:
-        return dict(self.run(lambda session: settle_one(session, self.agent, order)))
+        return dict(self.deliver(lambda session: settle_one(session, self.agent, order)))
 
     def ack(self, event: Event, result: bytes | None = None) -> dict[str, Any]:
         return self.order(Ack(event.id, event.generation, result))
@@ -318,17 +323,17 @@ class AgentInbox:
 
     def row(self, event_id: bytes) -> Any:
         """Return the event's inbox row, or None."""
-        query = select(agent_inbox).where(agent_inbox.c.event_id == event_id)
+        query = select(InboxEvent.__table__).where(InboxEvent.event_id == event_id)
         return self.run(lambda session: session.execute(query).first())
 
     def state(self, event_id: bytes) -> State | None:
         """Return the stored state of an inbox or scheduled event, or None."""
         row = self.row(event_id)
         if row is None:
-            query = select(scheduled_event).where(scheduled_event.c.event_id == event_id)
+            query = select(ScheduledEvent.__table__).where(ScheduledEvent.event_id == event_id)
             row = self.run(lambda session: session.execute(query).first())
         return None if row is None else State(row.state)
 
     def inbox_row(self) -> Any:
-        query = select(inbox).where(inbox.c.recipient_id == self.id)
+        query = select(Inbox.__table__).where(Inbox.recipient_id == self.id)
         return self.run(lambda session: session.execute(query).one())

@@ -11,8 +11,7 @@ from typing import Any
 from sqlalchemy import Connection, select, text
 
 from restante.lifecycle import State
-from restante.storage.tables.inbox import agent_inbox, event_content
-from restante.storage.tables.inbox import inbox as inbox_table
+from restante.models.inbox import EventContent, Inbox, InboxEvent
 from testkit.entries import insert_missing_entries
 from testkit.factories import AgentInbox
 
@@ -65,15 +64,15 @@ def fill(
     All but `elsewhere` belong to `project_id`, those to `elsewhere_id`.
     """
     head = connection.execute(
-        select(inbox_table.c.head).where(inbox_table.c.recipient_id == recipient_id)
+        select(Inbox.head).where(Inbox.recipient_id == recipient_id)
     ).scalar_one()
     envelope, payload = connection.execute(
-        select(event_content.c.envelope, event_content.c.payload).where(
-            event_content.c.recipient_id == recipient_id, event_content.c.sequence_number == head
+        select(EventContent.envelope, EventContent.payload).where(
+            EventContent.recipient_id == recipient_id, EventContent.sequence_number == head
         )
     ).one()
     values = {"r": recipient_id, "p": project_id, "e": envelope, "y": payload}
-    labels = select(*agent_inbox.c["tenant_id", "type", "sender"]).filter_by(
+    labels = select(InboxEvent.tenant_id, InboxEvent.type, InboxEvent.sender).filter_by(
         recipient_id=recipient_id, sequence_number=head
     )
     values |= connection.execute(labels).one()._asdict()
@@ -102,7 +101,7 @@ def fill(
         if state is State.WAITING:
             _keys(connection, values, head, head - amounts.claimable)
         head += count
-    insert_missing_entries(connection, agent_inbox.c.recipient_id == recipient_id)
+    insert_missing_entries(connection, InboxEvent.recipient_id == recipient_id)
     _scheduled(connection, values, amounts.scheduled)
     connection.execute(
         text(

@@ -12,10 +12,10 @@ from typing import Any
 from unittest.mock import patch
 
 from sqlalchemy import Engine, event, text
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models import metadata
 from restante.storage.mysql.batch import SEPARATOR
-from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 
 LARGE = (

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import text
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
@@ -34,8 +35,6 @@ from restante.reporting.inbox_events import (
 )
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxSort, list_inboxes, read_inbox
 from restante.reporting.stats.depths import measure_tenant
-from restante.session import Session
-from restante.storage.session import FastSession
 from testkit.factories import AgentInbox, pass_time
 from testkit.large_inbox import Large
 
@@ -221,7 +220,6 @@ GUARDS: dict[str, Guards] = {
 def tried(session: Session, inbox: AgentInbox, request: ClaimOptions) -> None:
     """Run a claim without changing the inbox."""
     claim(session, inbox.agent, request)
-    assert isinstance(session, FastSession)
     session.rollback()
 
 

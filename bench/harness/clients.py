@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import orjson
 
-from restante.storage.ids import Prefix, encode_id
+from restante.ids import Prefix, encode_id
 from testkit.signer import Signer
 
 PROJECT = "bench"

@@ -8,6 +8,8 @@ from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
 
+from sqlalchemy.orm import Session
+
 from bench.harness.clients import PROJECT, Agent, HTTPConnection
 from bench.harness.databases import Backend
 from restante.accounts.agents import create_agent
@@ -15,9 +17,8 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.session import Session
+from restante.ids import Prefix, encode_id
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 from restante_server.connection_budget import DEFAULT_WORKERS
 from testkit.serving import RestanteCommand, UnforkedServer

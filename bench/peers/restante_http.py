@@ -13,7 +13,7 @@ from bench.harness.load import CLIENTS, ClientFactory
 from bench.harness.servers import RestanteServer
 from bench.peers.base import Handler, Peer, WorkerQueue
 from restante.lifecycle import State
-from restante.storage.tables.inbox import agent_inbox
+from restante.models.inbox import InboxEvent
 
 TITLES = {kind: f"Restante on {name}" for kind, name in NAMES.items()}
 
@@ -46,7 +46,7 @@ class RestantePeer(Peer):
             ).run()
 
         def count_unacked() -> int:
-            events = agent_inbox.c
+            events = InboxEvent
             unacked = (events.recipient_id == agent.raw_id, events.state != State.COMPLETED)
             with self.app.database.engine.connect() as connection:
                 return connection.scalar(select(func.count()).where(*unacked))

@@ -20,7 +20,7 @@ from bench.harness.servers import DATABASE, RestanteServer
 from bench.harness.system import CPUMeter, memory_mib
 from bench.harness.workers import IDLE_SECONDS, HandlerLog, start_worker, wait_until
 from bench.peers.restante_http import RestantePeer
-from restante.storage.tables import metadata
+from restante.models import metadata
 
 EVENT_INTERVAL_SECONDS = 10
 SETTLE_SECONDS = 10

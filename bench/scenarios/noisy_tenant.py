@@ -10,6 +10,7 @@ from typing import Any
 
 import orjson
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from bench.harness.clients import PROJECT, HTTPConnection
 from bench.harness.noise import RawRequest
@@ -19,9 +20,8 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import principal
+from restante.ids import Prefix, encode_id
+from restante.models.accounts import Client
 
 AGENT_SCOPES = tuple(
     f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory")
@@ -182,7 +182,7 @@ def _create_tenant(session: Session) -> tuple[EnrolledClient, list[EnrolledClien
         for n in range(AGENTS)
     ]
     session.execute(
-        update(principal).where(principal.c.principal_id == agents[SENDERS + 2].id).values(a2a=True)
+        update(Client).where(Client.principal_id == agents[SENDERS + 2].id).values(a2a=True)
     )
     return service, agents
 

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 import orjson
 from flask import Response
+from sqlalchemy.orm import Session
 
 from blueprints.a2a import legacy
 from blueprints.api.call import ApiRequest, ApiResponse
@@ -16,7 +17,6 @@ from restante.a2a.agents import Channel, open_channel
 from restante.a2a.errors import A2AError
 from restante.auth.authenticator import Caller
 from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
-from restante.session import Session
 from restante_server.extensions import AppState
 
 T = TypeVar("T")

@@ -15,8 +15,8 @@ from blueprints.oauth.server import TOKEN_PATH
 from restante import __version__
 from restante.a2a.agents import A2AAgent, find_agent
 from restante.auth.audiences import Audience
+from restante.ids import Prefix, encode_id
 from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
-from restante.storage.ids import Prefix, encode_id
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a_card", __name__)

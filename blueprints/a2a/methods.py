@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from flask import Response
+from sqlalchemy.orm import Session
 
 from blueprints.a2a.call import A2ACall
 from blueprints.a2a.params import (
@@ -22,7 +23,6 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import PushNotSupported, UnsupportedOperation
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, read_task, serialize_task, serialize_tasks
-from restante.session import Session
 
 
 def send_message(call: A2ACall) -> Response:

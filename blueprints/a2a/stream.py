@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 from flask import Response
+from sqlalchemy.orm import Session
 
 from blueprints.a2a.call import A2ACall, run_authorized
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator
@@ -24,7 +25,6 @@ from restante.a2a.views import Json, list_updates, read_task, serialize_task
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
-from restante.session import Session
 from restante_server.client_socket import ClientSocket
 from restante_server.streams import EndReason, Stream
 

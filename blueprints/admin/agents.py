@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
@@ -34,7 +35,6 @@ from restante.errors import LimitReached
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
-from restante.session import Session
 from restante.storage.pagination import Page
 
 router = Router(admin, tag="Agents")

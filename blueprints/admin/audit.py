@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
@@ -16,9 +17,8 @@ from blueprints.api.responses import NextPageToken, PageItems, ResponseModel, Ut
 from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 router = Router(admin, tag="Audit log")
 

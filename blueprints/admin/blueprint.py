@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from flask import Blueprint
+
 from blueprints.api.auth import Access, any_of
-from blueprints.api.endpoint import DbSessionBlueprint
 from restante.permissions.roles import Permission, scopes_for_permission
 
-admin = DbSessionBlueprint("admin", __name__, url_prefix="/api/v1/admin")
+admin = Blueprint("admin", __name__, url_prefix="/api/v1/admin")
 
 
 def any_permission(*permissions: Permission) -> Access:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api.call import ApiRequest
@@ -24,7 +25,6 @@ from blueprints.api.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api.responses import NextPageToken, PageItems, ResponseModel
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.webhooks import callbacks as webhook_callbacks
 from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts

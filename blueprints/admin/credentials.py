@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import responses, schemas
@@ -24,7 +25,6 @@ from restante.auth.credentials import (
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 router = Router(admin, tag="Credentials")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.admin.jobs import JOB_EXAMPLE, Job, describe_job
@@ -15,10 +16,9 @@ from blueprints.api.fields import Reason, RequestModel
 from blueprints.api.idempotency import run_once
 from blueprints.api.responses import ResponseModel
 from restante.erasure import agents, events
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import read_job
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 router = Router(admin, tag="Publishing")
 

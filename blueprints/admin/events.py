@@ -6,6 +6,7 @@ from dataclasses import asdict
 from typing import Annotated
 
 from pydantic import Field, model_validator
+from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
@@ -16,12 +17,11 @@ from blueprints.api.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api.idempotency import run_once
 from blueprints.api.responses import ResponseModel
 from restante.errors import RepublishRefused, ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.republish import republish
 from restante.quarantine.waiting_events import WaitingFilter
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 router = Router(admin, tag="Publishing")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
@@ -15,10 +16,9 @@ from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import run_once
 from blueprints.api.responses import ResponseModel, UtcTimestamp
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 router = Router(admin, tag="Jobs")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api.call import ApiRequest
@@ -17,7 +18,6 @@ from restante.accounts.projects import list_projects as load_projects
 from restante.errors import LimitReached
 from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 router = Router(admin, tag="Projects")
 

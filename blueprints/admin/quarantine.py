@@ -11,6 +11,7 @@ from typing import Annotated, Any
 from orjson import Fragment
 from pydantic import BaseModel, Field, model_validator
 from pydantic_core import PydanticCustomError
+from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
@@ -22,14 +23,13 @@ from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id
 from restante.errors import PayloadTooLarge, ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.selection import FailureFilter
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 router = Router(admin, tag="Quarantine")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.agents import ClientsQuery, Grants, Name, Status, build_state_endpoint
 from blueprints.admin.blueprint import admin, any_permission
@@ -20,7 +21,6 @@ from restante.accounts.services import add_service
 from restante.errors import LimitReached
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 router = Router(admin, tag="Services")
 

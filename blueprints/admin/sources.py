@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
@@ -18,7 +19,6 @@ from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
 from restante.sources import manage
 from restante.sources.counts import Outcome
 from restante.sources.schemes import Scheme

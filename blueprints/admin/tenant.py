@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api.call import ApiRequest
@@ -15,7 +16,6 @@ from restante.accounts.origins import MAX_ORIGINS
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 router = Router(admin, tag="Tenant")
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Annotated, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
@@ -29,9 +30,8 @@ from restante.audit.entries import Action
 from restante.auth.denials import DeniedRequest
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
+from restante.ids import Prefix, parse_id
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.ids import Prefix, parse_id
 from restante.webhooks import registration
 from restante.webhooks.attempts import list_own_attempts
 from restante.webhooks.callbacks import (

@@ -15,6 +15,7 @@ from uuid import uuid4
 
 from orjson import Fragment
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.settle import AttemptError, SettleRequest, SettleResult, settle_then_claim
@@ -26,18 +27,17 @@ from blueprints.api.endpoint import Router
 from blueprints.api.parsing import traceparent
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
+from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims")
+router = Router(agents, tag="Claims", delivery=True)
 
 
 _MAX_EVENTS = 1_000
@@ -312,7 +312,7 @@ def _resume(call: ApiRequest, resumption: Resumption, options: ClaimOptions) -> 
         {decode(item.event_id): item.error.to_failure() for item in resumption.failed},
     )
     call_resume = partial(resume_claim, agent=call.principal, request=options, runs=runs)
-    return app_state().database.run(call_resume)
+    return app_state().database.run(call_resume, delivery=True)
 
 
 def _serialize_claim(result: ClaimResult) -> dict[str, Any]:

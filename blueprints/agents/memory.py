@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import Field, WithJsonSchema
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.read import QueryProjects
@@ -19,10 +20,9 @@ from restante import errors
 from restante.accounts.names import resolve_agent_id
 from restante.coordination import memory
 from restante.coordination.memory_changes import read_changes
+from restante.ids import Prefix, decode_id
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 router = Router(agents, tag="Memory")
 

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal
 from orjson import Fragment
 from pydantic import BeforeValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.api import fields, schemas
@@ -19,12 +20,11 @@ from blueprints.api.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
+from restante.ids import Prefix, parse_id
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
 from restante.inbox.stats import load_stats
 from restante.permissions.scopes import SLUG, ScopeAction
-from restante.session import Session
-from restante.storage.ids import Prefix, parse_id
 
 router = Router(agents, tag="Inbox")
 

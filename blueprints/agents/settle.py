@@ -30,6 +30,7 @@ from pydantic import (
     model_validator,
 )
 from pydantic_core import PydanticCustomError
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import fields as api_fields
@@ -57,6 +58,7 @@ from restante.errors import (
     StaleClaim,
     ValidationFailed,
 )
+from restante.ids import Prefix, decode_id, encode_id, parse_id
 from restante.inbox.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
 from restante.inbox.leasing.ask import ask_and_wait, point_to_ask
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
@@ -65,12 +67,10 @@ from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlemen
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id, parse_id
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace
 
-router = Router(agents, tag="Claims")
+router = Router(agents, tag="Claims", delivery=True)
 
 
 MAX_SETTLEMENTS = 1000
@@ -477,7 +477,7 @@ def _ask(call: ApiRequest, event_id: str, body: ReleaseRequest, ask: Question) -
         with report_addresses_as_given(ids):
             return ask_and_wait(session, call.principal, release)
 
-    return run_as_caller(call, run)
+    return run_as_caller(call, run, delivery=True)
 
 
 def _settle_event(

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any, Literal
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
@@ -18,9 +19,8 @@ from blueprints.api.responses import OptionalText, ResponseModel, UtcTimestamp
 from restante.accounts.enrollment import require_fresh_token
 from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import TokenTooOld, TooManyKeys
+from restante.ids import Prefix, parse_id
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.ids import Prefix, parse_id
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Signing keys")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, MemoryEntry
@@ -16,7 +17,6 @@ from blueprints.api.fields import PageToken, QueryLimit, QueryModel
 from blueprints.api.responses import NextPageToken, ResponseModel
 from restante.coordination.state import read_state
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 
 router = Router(agents, tag="Inbox")
 

@@ -16,6 +16,7 @@ from typing import Any, Self
 from flask import Request, Response, request
 from orjson import dumps
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.api.agent_path import resolve_own_agent
@@ -39,13 +40,12 @@ from restante.accounts.names import ME
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
+from restante.ids import Prefix, decode_id
 from restante.inbox.summary import InboxSummary, load_initial_state
 from restante.notifications.notify import Notification
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import to_unix_time
-from restante.storage.ids import Prefix, decode_id
 from restante_server.client_socket import ClientSocket
 from restante_server.extensions import app_state
 from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream

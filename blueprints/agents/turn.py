@@ -17,6 +17,7 @@ from pydantic import (
     model_validator,
 )
 from pydantic_core import core_schema
+from sqlalchemy.orm import Session
 
 from blueprints.agents import settle
 from blueprints.agents.blueprint import agents
@@ -41,10 +42,9 @@ from restante.inbox.publishing.publication import Publication, serialize_publish
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims")
+router = Router(agents, tag="Claims", delivery=True)
 
 
 MAX_MEMORY_WRITES = 1000
@@ -319,7 +319,7 @@ def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse
         latest = partial(publishing.get_last_available_at, session, publications)
         return run_once(session, call, partial(create, session), last_available_at=latest)
 
-    return ApiResponse(run_as_caller(call, apply_once))
+    return ApiResponse(run_as_caller(call, apply_once, delivery=True))
 
 
 def _apply_turn(session: Session, call: ApiRequest, turn: Turn) -> dict[str, Any]:

@@ -29,12 +29,12 @@ from restante.auth.denials import DeniedRequest
 from restante.auth.signatures import errors
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.verify import commit_nonce, verify
+from restante.models.types import not_null
 from restante.operations.self_test import INVALID_TOKEN
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.semaphore import Owner
-from restante.storage.types import not_null
 from restante_server.extensions import app_state
 
 View = TypeVar("View", bound=Callable[..., Any])

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
+from sqlalchemy.orm import Session
 
 from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
@@ -55,10 +56,9 @@ from restante.errors import (
 from restante.notifications.presence import Activity
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.group_commit import Operation, Postponed
 from restante.storage.transaction import MAX_ATTEMPTS
-from restante_server.extensions import app_state, run_in_db_session
+from restante_server.extensions import app_state
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 Item = TypeVar("Item")
@@ -68,23 +68,19 @@ BYTES_PER_EVENT = 4096
 _ENDPOINT_ATTRIBUTE = "restante_endpoint"
 
 
-class DbSessionBlueprint(Blueprint):
-    """A blueprint whose endpoints use Flask-SQLAlchemy's `db.session`, not a `FastSession`."""
-
-
 class Router:
     """Declares related endpoints of a blueprint: `@router.get(rule, ...)`.
 
-    Each method takes the URL rule and the keyword arguments of `Endpoint`. The router's `tag` is
-    the default tag.
+    Each method takes the URL rule and the keyword arguments of `Endpoint`. The router's keyword
+    arguments are their defaults.
     """
 
-    def __init__(self, blueprint: Blueprint, *, tag: str) -> None:
-        self.get = partial(Endpoint, blueprint, "GET", tag=tag)
-        self.post = partial(Endpoint, blueprint, "POST", tag=tag)
-        self.put = partial(Endpoint, blueprint, "PUT", tag=tag)
-        self.patch = partial(Endpoint, blueprint, "PATCH", tag=tag)
-        self.delete = partial(Endpoint, blueprint, "DELETE", tag=tag)
+    def __init__(self, blueprint: Blueprint, *, tag: str, delivery: bool = False) -> None:
+        self.get = partial(Endpoint, blueprint, "GET", tag=tag, delivery=delivery)
+        self.post = partial(Endpoint, blueprint, "POST", tag=tag, delivery=delivery)
+        self.put = partial(Endpoint, blueprint, "PUT", tag=tag, delivery=delivery)
+        self.patch = partial(Endpoint, blueprint, "PATCH", tag=tag, delivery=delivery)
+        self.delete = partial(Endpoint, blueprint, "DELETE", tag=tag, delivery=delivery)
 
 
 @dataclass(slots=True)
@@ -134,6 +130,8 @@ class Endpoint:
     signature_optional: bool = False
     # The handler takes no session, and uses the database only through `grouped` or `run_as_caller`.
     grouped: bool = False
+    # The handler publishes, claims or settles, so it gets a `DeliverySession` and not `db.session`.
+    delivery: bool = False
 
     handler: Handler = field(init=False)
     body: type[BaseModel] | None = field(init=False)
@@ -279,12 +277,11 @@ def _run_handler(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
     if "session" not in handler.arguments:
         run_as_caller(call, lambda _: None)
         return handler.run(call)
-    in_db_session = isinstance(endpoint.blueprint, DbSessionBlueprint)
-    return run_as_caller(call, partial(handler.run, call), in_db_session=in_db_session)
+    return run_as_caller(call, partial(handler.run, call), delivery=endpoint.delivery)
 
 
 def run_as_caller(
-    call: ApiRequest, work: Callable[[Session], Result], *, in_db_session: bool = False
+    call: ApiRequest, work: Callable[[Session], Result], *, delivery: bool = False
 ) -> Result:
     """Run `work` in a transaction that also confirms the caller."""
     state = app_state()
@@ -293,7 +290,7 @@ def run_as_caller(
         state.authenticator.confirm(session, [call.caller])
         return work(session)
 
-    return (run_in_db_session if in_db_session else state.database.run)(confirm_and_run)
+    return state.database.run(confirm_and_run, delivery=delivery)
 
 
 def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:

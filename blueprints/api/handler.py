@@ -8,12 +8,12 @@ from dataclasses import replace
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from pydantic import BaseModel
+from sqlalchemy.orm import Session
 
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.fields import QueryModel
 from blueprints.api.idempotency import REPLAY_HEADERS
 from blueprints.api.responses import ResponseModel
-from restante.session import Session
 
 
 class Handler:

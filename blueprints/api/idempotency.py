@@ -6,6 +6,8 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import TypeVar
 
+from sqlalchemy.orm import Session
+
 from blueprints.api.call import NO_STORE, ApiRequest
 from blueprints.api.parsing import idempotency_key
 from restante.errors import ValidationFailed
@@ -17,7 +19,6 @@ from restante.inbox.publishing.idempotency import (
     store_result,
 )
 from restante.inbox.publishing.publication import hash_key
-from restante.session import Session
 
 Result = TypeVar("Result")
 

@@ -20,7 +20,7 @@ from flask import Flask, Request, Response, request, request_started
 from blueprints.api.auth import get_caller
 from blueprints.api.call import request_id
 from blueprints.api.parsing import traceparent
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state
 
 if TYPE_CHECKING:

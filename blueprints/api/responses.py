@@ -19,8 +19,8 @@ from pydantic import (
     field_validator,
 )
 
+from restante.ids import Prefix, encode_id
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, encode_id
 
 Item = TypeVar("Item")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import request, url_for
+from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.edit_form import FINGERPRINT_PREFIX, EditForm
@@ -12,7 +13,6 @@ from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import SignedIn
-from restante.session import Session
 
 DRAFT_FIELD = "draft"
 TRIAGE_FORMS = {

@@ -11,8 +11,8 @@ from itertools import groupby, pairwise
 
 from markupsafe import Markup, escape
 
+from restante.ids import Prefix, decode_id
 from restante.inbox.error_text import clean_error, parse_error
-from restante.storage.ids import Prefix, decode_id
 
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3

@@ -11,12 +11,12 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from flask import request
+from sqlalchemy.orm import Session
 
 from blueprints.console.filters import full_stop
 from blueprints.console.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
-from restante.session import Session
 
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import flask_login
 from flask import current_app, redirect, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api.admission import admit_remembered
@@ -35,13 +36,12 @@ from restante.permissions.roles import (
     SudoRequired,
     permission_error,
 )
-from restante.session import Session
 from restante_server.extensions import (
     app_state,
-    get_db_session,
+    db,
     htmx,
     login_manager,
-    run_in_db_session,
+    run_transaction,
 )
 
 View = Callable[..., ResponseReturnValue]
@@ -134,10 +134,10 @@ def permission_required(
                 return view(**path) if response is None else response
             except (PermissionDenied, CsrfFailed) as error:
                 if current_user.is_authenticated:
-                    run_in_db_session(functools.partial(_record_denial, error=error))
+                    run_transaction(functools.partial(_record_denial, error=error))
                 raise
             except SudoRequired:
-                raise SudoRequired(draft=run_in_db_session(_save_sudo_form)) from None
+                raise SudoRequired(draft=run_transaction(_save_sudo_form)) from None
             finally:
                 forget_user()
 
@@ -228,7 +228,7 @@ def _run_request(
             raise CsrfFailed
         return view(session, path)
 
-    return run_in_db_session(work)
+    return run_transaction(work)
 
 
 def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM_BYTES) -> bool:
@@ -256,7 +256,7 @@ def _save_sudo_form(session: Session) -> str | None:
 
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
-    session = get_db_session()
+    session = db.session()
     operator = find_timed_out_operator(session, read_cookie(request, SESSION_COOKIE) or "")
     next_url = None if operator is None else _save_interrupted_form(session, operator)
     return _redirect_to_sign_in(next_url)

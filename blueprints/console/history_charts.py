@@ -12,6 +12,7 @@ from operator import attrgetter, methodcaller
 
 from flask import request
 from markupsafe import Markup
+from sqlalchemy.orm import Session
 
 from blueprints.console.filters import format_seconds
 from blueprints.console.forms import InvalidInput
@@ -31,7 +32,6 @@ from restante.reporting.stats.drain import (
 )
 from restante.reporting.stats.slots import MINUTE
 from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE
-from restante.session import Session
 from restante.storage.clock import database_now
 
 

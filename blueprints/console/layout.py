@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from flask import Blueprint, g, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api.call import request_id
@@ -33,11 +34,10 @@ from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
 from restante.reporting.used_features import list_unused_features
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
 from restante.webhooks.callbacks import count_callbacks
-from restante_server.extensions import db, get_db_session, htmx
+from restante_server.extensions import db, htmx
 
 blueprint = Blueprint("layout", __name__)
 
@@ -128,7 +128,7 @@ def build_template_context() -> dict[str, Any]:
     name, current_url = str(request.blueprint).removeprefix("console."), _current_url()
     return {
         **context,
-        **(_load_layout(get_db_session()) if db.session().in_transaction() else {}),
+        **(_load_layout(db.session()) if db.session().in_transaction() else {}),
         "csrf": csrf_token(read_cookie(request, SESSION_COOKIE) or ""),
         "form_key": new_form_key(),
         "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],

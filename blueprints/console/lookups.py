@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from sqlalchemy.orm import Session
+
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, read_client
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
-from restante.session import Session
 
 
 def load_names(session: Session, ids: Iterable[str | None]) -> dict[str, str]:

@@ -11,13 +11,13 @@ from datetime import timedelta
 from urllib.parse import urlsplit
 
 from flask import after_this_request, redirect, request
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.cookies import SECRET_COOKIE, delete_cookie, read_cookie, set_cookie
 from blueprints.console.forms import previous_result, save_result
 from blueprints.console.guard import is_background_request
 from blueprints.console.sealed import seal, unseal
-from restante.session import Session
 
 _LIFETIME = timedelta(minutes=1)
 _MAX_COOKIE_LENGTH = 1_000

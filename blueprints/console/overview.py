@@ -7,6 +7,7 @@ from typing import Any
 
 from flask import Blueprint, g, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 
 from blueprints.console.guard import login_required, permission_required
 from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
@@ -29,7 +30,6 @@ from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.reporting.stats.depths import EMPTY, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.webhooks.secrets import CallbackSecrets

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from sqlalchemy.orm import Session
+
 from blueprints.console.user import current_user
 from restante.crypto import DecryptionFailed, Encryptor
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.tokens import decode_base64url, encode_base64url
 from restante_server.extensions import app_state

@@ -10,11 +10,13 @@ from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 
 from blueprints.console.filter_bar import with_query
 from blueprints.console.guard import permission_required
 from blueprints.console.responses import MAX_URL_LENGTH, safe_next_url
 from blueprints.console.user import current_user
+from restante.ids import Prefix
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, find_errors
 from restante.reporting.event_filter import EventFilter, EventKey
@@ -22,8 +24,6 @@ from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_
 from restante.reporting.id_search import Location, complete_event_id, locate
 from restante.reporting.name_search import find_by_name
 from restante.reporting.search_terms import EventValues, find_event_values
-from restante.session import Session
-from restante.storage.ids import Prefix
 from restante_server.extensions import app_state, htmx
 
 blueprint = Blueprint("search", __name__)

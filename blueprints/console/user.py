@@ -19,7 +19,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
 from restante.permissions.roles import Permission, role_allows
 from restante_server.config import is_loopback
-from restante_server.extensions import app_state, get_db_session, login_manager
+from restante_server.extensions import app_state, db, login_manager
 
 PLATFORM_ID = b"\0" * 16
 """The stand-in tenant id for platform operators, who belong to no tenant."""
@@ -103,7 +103,7 @@ def _load_user(http_request: Request) -> ConsoleUser | None:
     token = read_cookie(http_request, SESSION_COOKIE)
     if token is None or "extend_session" not in g:
         return None
-    login = resume_session(get_db_session(), token, extend=g.extend_session)
+    login = resume_session(db.session(), token, extend=g.extend_session)
     if login is None:
         forget_client()
         return None

@@ -21,6 +21,7 @@ from authlib.oauth2.rfc6749.grants import AuthorizationCodeGrant
 from authlib.oauth2.rfc7636 import CodeChallenge
 from authlib.oauth2.rfc9207 import IssuerParameter
 from flask import Response, g, request
+from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
 from blueprints.oauth import server
@@ -33,7 +34,6 @@ from restante.auth.oauth.consent import Approval, LoginRequest
 from restante.auth.oauth.device_flow import validate_login_scopes
 from restante.auth.oauth.login_clients import LoginClient
 from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
-from restante.session import Session
 from restante_server.extensions import app_state
 
 PATH = "/oauth/authorize"

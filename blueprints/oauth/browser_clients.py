@@ -16,10 +16,10 @@ from authlib.oauth2.rfc7523 import JWTBearerClientAssertion
 from flask import request
 from joserfc.errors import JoseError
 from joserfc.jwk import KeySet
+from sqlalchemy.orm import Session
 
 from blueprints.oauth.clients import ClientAuthMethod, OAuthClient, read_credentials
 from restante.auth.oauth import assertions, client_documents, login_clients
-from restante.session import Session
 from restante.tokens import hash_secret
 from restante_server.extensions import app_state
 

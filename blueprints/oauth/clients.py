@@ -17,6 +17,7 @@ from urllib.parse import unquote_plus
 import orjson
 from authlib.oauth2.rfc6749 import ClientMixin
 from flask import Blueprint, Request, Response, request
+from sqlalchemy.orm import Session
 from werkzeug.exceptions import HTTPException, InternalServerError
 
 from blueprints.api.admission import remember_client
@@ -29,7 +30,6 @@ from restante.auth.oauth.assertions import ASSERTION_TYPE, authenticate_by_asser
 from restante.auth.oauth.device_flow import is_public_client
 from restante.auth.oauth.login_clients import get_document_host
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
-from restante.session import Session
 
 BASIC_CHALLENGE = f'Basic realm="{REALM}", charset="UTF-8"'
 

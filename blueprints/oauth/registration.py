@@ -21,7 +21,7 @@ from blueprints.oauth import clients
 from blueprints.oauth.server import server
 from restante.auth.oauth import login_clients
 from restante.errors import ValidationFailed
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.ids import Prefix, encode_id, new_id
 from restante_server.extensions import app_state
 
 PATH = "/oauth/register"

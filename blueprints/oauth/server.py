@@ -21,6 +21,7 @@ from authlib.oauth2.rfc6749 import (
 )
 from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload, OAuth2Payload
 from flask import Response, g, request
+from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
 from blueprints.oauth import browser_clients, clients
@@ -31,7 +32,6 @@ from restante.auth.oauth.login_clients import find_login_client
 from restante.auth.oauth.refresh_tokens import AgentDisabled
 from restante.errors import RateLimited, TenantSuspended
 from restante.permissions.token_scopes import InvalidScope
-from restante.session import Session
 from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"

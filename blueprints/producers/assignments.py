@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal
 
 from orjson import Fragment
 from pydantic import Field, model_validator
+from sqlalchemy.orm import Session
 
 from blueprints.api import fields, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
@@ -20,12 +21,11 @@ from blueprints.producers.schemas import CausationId
 from restante import errors
 from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id
 
 router = Router(coordination, tag="Assignments")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.api import schemas
 from blueprints.api.auth import PUBLISH_ACCESS
@@ -18,7 +19,6 @@ from restante.context import PAGE_EXAMINED
 from restante.errors import LimitReached
 from restante.inbox.publishing import directory
 from restante.questions.inboxes import NoDefaultInbox, prepare_default_inbox
-from restante.session import Session
 
 router = Router(coordination, tag="Publishing")
 

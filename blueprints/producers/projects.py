@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.api.auth import any_of
 from blueprints.api.call import ApiRequest
@@ -11,7 +12,6 @@ from blueprints.api.responses import ResponseModel
 from blueprints.producers.blueprint import coordination
 from restante.accounts.grants import list_publishable_projects
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 
 router = Router(coordination, tag="Publishing")
 

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Literal
 
 from flask import Blueprint
 from pydantic import Field, model_validator
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import fields, schemas
@@ -38,6 +39,7 @@ from blueprints.producers.schemas import (
 )
 from restante import errors
 from restante.accounts.names import resolve_agent_id
+from restante.ids import Prefix, decode_id, parse_id
 from restante.inbox.cancel import cancel
 from restante.inbox.publishing import requests
 from restante.inbox.publishing.publication import Publication
@@ -48,9 +50,7 @@ from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import CANCEL_REQUESTED
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.reporting.waits import WaitReason, get_receipt_with_reason
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, parse_id
 from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state
 

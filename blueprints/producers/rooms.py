@@ -7,6 +7,7 @@ from typing import Annotated, Any, ClassVar
 from orjson import Fragment
 from pydantic import AfterValidator, AliasPath, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
+from sqlalchemy.orm import Session
 
 from blueprints.api import fields, responses, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
@@ -21,11 +22,10 @@ from blueprints.producers.schemas import CausationId
 from restante.accounts.names import resolve_agent_id
 from restante.coordination import posts, rooms
 from restante.errors import InboxFull, LimitReached, PayloadTooLarge, RecipientRefused
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state
 
 router = Router(coordination, tag="Rooms")

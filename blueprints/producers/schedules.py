@@ -10,6 +10,7 @@ from orjson import Fragment
 from pydantic import BeforeValidator, Field
 from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
+from sqlalchemy.orm import Session
 
 from blueprints.api import schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
@@ -28,13 +29,12 @@ from restante.errors import (
     ScheduleExists,
     ValidationFailed,
 )
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules import manage
 from restante.schedules.cron import MAX_EXPRESSION_CHARACTERS
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state
 
 router = Router(coordination, tag="Schedules")

@@ -21,10 +21,10 @@ from blueprints.api import fields
 from blueprints.api.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.inbox.provenance import find_server_type, may_have_server_type
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.titles import MAX_TITLE_LENGTH, TITLE_PATTERN
-from restante.storage.ids import Prefix, decode_id
 from restante_server.config import Settings
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace

@@ -17,6 +17,7 @@ from blueprints.api.middleware import record_published
 from blueprints.api.parsing import iter_content
 from blueprints.api.problems import BodyTooLarge, MalformedJson
 from restante import errors
+from restante.ids import Prefix, parse_id
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.semaphore import Owner
@@ -26,7 +27,6 @@ from restante.sources.delivery import describe_delivery
 from restante.sources.manage import load_receiving_source
 from restante.sources.places import Headers
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
-from restante.storage.ids import Prefix, parse_id
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import end_turn, pace
 
@@ -102,7 +102,7 @@ def _receive(verified: _VerifiedRequest) -> dict[str, Any]:
     read_admitted(lambda: body.start, len(body.start))
     delivery = describe_delivery(source, verified.headers, body, signed=verified.signed)
     outcome, events = app_state().database.run(
-        lambda session: receive_delivery(session, source, delivery, body)
+        lambda session: receive_delivery(session, source, delivery, body), delivery=True
     )
     _count_delivery(outcome)
     record_published(request, serialize_published(events))

@@ -6,11 +6,11 @@ from typing import Any
 
 from flask import Blueprint, Response
 from orjson import dumps
+from sqlalchemy.orm import Session
 
 from blueprints.api.auth import public, requires
 from restante.errors import DatabaseRewound, RestanteError
 from restante.inbox.timers import oldest_due
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
 from restante.storage.readiness import is_writable

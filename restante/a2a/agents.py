@@ -5,18 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.grants import get_grants
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id
+from restante.models.a2a import A2ATask
+from restante.models.accounts import Client, Tenant
 from restante.permissions.principal import NoSingleScope, Principal, Project
 from restante.permissions.protocols import AgentProtocol, parse_protocols
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.loading import RowLoader, converted
-from restante.storage.tables.a2a import a2a_task
-from restante.storage.tables.accounts import principal, tenant
 from restante.storage.tenant_status import not_suspended
 
 _NOT_FOUND = (
@@ -40,9 +40,9 @@ class A2AAgent:
 
 _AGENTS = RowLoader(
     A2AAgent,
-    principal,
-    protocols=converted(tenant.c.protocols, parse_protocols),
-    is_removed=principal.c.status == ClientStatus.REMOVED.value,
+    Client.__table__,
+    protocols=converted(Tenant.protocols, parse_protocols),
+    is_removed=Client.status == ClientStatus.REMOVED.value,
 )
 
 
@@ -83,11 +83,11 @@ def find_agent(session: Session, public_id: str, *, or_removed: bool = False) ->
     """Return an agent of any tenant. Raises NotFound if it is unknown, not A2A or (by default) removed."""
     query = (
         _AGENTS.select()
-        .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
+        .join(Tenant, Tenant.tenant_id == Client.tenant_id)
         .where(
-            principal.c.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
-            principal.c.a2a,
-            not_suspended(principal),
+            Client.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
+            Client.a2a,
+            not_suspended(Client),
         )
     )
     agent = _AGENTS.first(session, query)
@@ -111,7 +111,7 @@ def open_channel(session: Session, caller: Principal, public_id: str) -> Channel
     if agent.tenant_id != caller.tenant_id:
         raise NotFound(_NOT_FOUND)
     if agent.is_removed:
-        tasks = select(a2a_task.c.task_id).filter_by(caller_id=caller.id, agent_id=agent.id)
+        tasks = select(A2ATask.task_id).filter_by(caller_id=caller.id, agent_id=agent.id)
         if session.scalar(tasks.limit(1)) is None:
             raise NotFound(_NOT_FOUND)
         return Channel(caller, agent.id, tuple(allowed), is_closed=True)

@@ -7,6 +7,7 @@ from dataclasses import astuple, dataclass
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, func, select
+from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams
@@ -16,9 +17,8 @@ from restante.errors import PageTokenInvalid
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.timers import run_due
-from restante.session import Session
+from restante.models.a2a import A2ATask
 from restante.storage import pagination
-from restante.storage.tables.a2a import a2a_task
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +62,8 @@ def list_tasks(
         ) from None
     run_due(session, channel.agent_id, nowait=True)
     conditions = _build_conditions(channel, task_filter)
-    status_at, task_id = a2a_task.c.status_at, a2a_task.c.task_id
-    query = select(a2a_task).where(*conditions).order_by(status_at.desc(), task_id.desc())
+    status_at, task_id = A2ATask.status_at, A2ATask.task_id
+    query = select(A2ATask.__table__).where(*conditions).order_by(status_at.desc(), task_id.desc())
     if after is not None:
         last_at, last_id = datetime.fromisoformat(after[0]), bytes.fromhex(after[1])
         query = query.where(status_at <= last_at, (status_at < last_at) | (task_id < last_id))
@@ -72,20 +72,20 @@ def list_tasks(
     page, next_token = pagination.paginate(
         session, list_key, tasks, len(fitting), lambda task: [task.status_at, task.task_id]
     )
-    count = select(func.count()).select_from(a2a_task).where(*conditions)
+    count = select(func.count()).select_from(A2ATask).where(*conditions)
     return TaskPage(page, next_token, session.execute(count).scalar_one())
 
 
 def _build_conditions(channel: Channel, task_filter: TaskFilter) -> list[ColumnElement[bool]]:
     conditions = [
-        a2a_task.c.caller_id == channel.caller.id,
-        a2a_task.c.agent_id == channel.agent_id,
-        a2a_task.c.project_id.in_(channel.project_ids),
+        A2ATask.caller_id == channel.caller.id,
+        A2ATask.agent_id == channel.agent_id,
+        A2ATask.project_id.in_(channel.project_ids),
     ]
     if task_filter.context_id:
-        conditions.append(a2a_task.c.context_hash == hash_key(task_filter.context_id))
+        conditions.append(A2ATask.context_hash == hash_key(task_filter.context_id))
     if task_filter.state is not TaskState.UNSPECIFIED:
-        conditions.append(a2a_task.c.state == task_filter.state.value)
+        conditions.append(A2ATask.state == task_filter.state.value)
     if task_filter.since is not None:
-        conditions.append(a2a_task.c.status_at >= task_filter.since)
+        conditions.append(A2ATask.status_at >= task_filter.since)
     return conditions

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
 
 from restante.a2a import tasks
 from restante.a2a.agents import Channel
@@ -23,14 +24,13 @@ from restante.inbox import failures, timeline
 from restante.inbox.cancel import withdraw
 from restante.inbox.transitions import Change
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State
-from restante.session import Session
+from restante.models.a2a import A2AMessage, A2ATask
+from restante.models.types import not_null
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.a2a import a2a_message, a2a_task
-from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 _CLOSE_EVENT = CompiledStatement(
-    update(a2a_message).filter_by(event_id=bindparam("event")).values(is_open=False)
+    update(A2AMessage).filter_by(event_id=bindparam("event")).values(is_open=False)
 )
 
 
@@ -40,8 +40,8 @@ def update_tasks(session: Session, changes: Sequence[Change]) -> None:
     if not (event_ids := {change.row.event_id for change in changes}):
         return
     rows = session.execute(
-        select(a2a_message.c.event_id, a2a_message.c.task_id).where(
-            a2a_message.c.event_id.in_(sorted(event_ids)), a2a_message.c.is_open
+        select(A2AMessage.event_id, A2AMessage.task_id).where(
+            A2AMessage.event_id.in_(sorted(event_ids)), A2AMessage.is_open
         )
     )
     task_ids = {row.event_id: row.task_id for row in rows}
@@ -92,7 +92,7 @@ def cancel_idle_tasks(session: Session, tenant_id: bytes, agent_id: bytes, limit
     Such a task has no event that would end it. The inbox is closed, so no message can arrive, and
     the task's lock is enough. This is `EngineContext.on_removal`.
     """
-    query = select(a2a_task.c.task_id).filter_by(
+    query = select(A2ATask.task_id).filter_by(
         tenant_id=tenant_id, agent_id=agent_id, state=TaskState.INPUT_REQUIRED.value
     )
     task_ids = sorted(session.scalars(query.limit(limit)))

@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 from sqlalchemy import delete, select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
 from restante.storage.prune import retention_cutoff
-from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tenant_status import not_suspended
 
 BATCH_SIZE = 100
@@ -26,14 +26,14 @@ def prune_tasks(session: Session) -> int:
     """
     cutoff = retention_cutoff(session)
     task_ids = session.scalars(
-        select(a2a_task.c.task_id)
-        .where(a2a_task.c.idle_since < cutoff - ARCHIVE_MARGIN, not_suspended(a2a_task))
-        .order_by(a2a_task.c.idle_since)
+        select(A2ATask.task_id)
+        .where(A2ATask.idle_since < cutoff - ARCHIVE_MARGIN, not_suspended(A2ATask))
+        .order_by(A2ATask.idle_since)
         .limit(BATCH_SIZE)
         .with_for_update(skip_locked=True)
     ).all()
     for task_id in task_ids:
         # With a list of ids, the database may scan a small table and wait for other tasks' rows.
-        for table in (a2a_message, a2a_entry, a2a_task):
+        for table in (A2AMessage.__table__, A2AEntry.__table__, A2ATask.__table__):
             session.execute(delete(table).where(table.c.task_id == task_id))
     return len(task_ids)

@@ -7,7 +7,8 @@ import re
 from typing import Any
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.a2a import tasks
 from restante.a2a.agents import Channel
@@ -17,16 +18,15 @@ from restante.a2a.progress import describe_quarantine, end_message
 from restante.accounts.names import NO_CONTROLS_PATTERN
 from restante.context import context
 from restante.errors import NotFound, PayloadTooLarge
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.provenance import A2A_REQUEST
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, Published, hash_key
 from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
-from restante.session import Session
+from restante.models.a2a import A2AMessage
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.tables.a2a import a2a_message
 
 MAX_CORRELATION_ID_LENGTH = 200
 
@@ -73,8 +73,10 @@ def send_message(
         if message.task_id
         else tasks.create_task(session, task)
     )
-    session.insert(
-        a2a_message, event_id=event.event_id, task_id=task.task_id, is_open=True, **hashes
+    session.execute(
+        insert(A2AMessage).values(
+            event_id=event.event_id, task_id=task.task_id, is_open=True, **hashes
+        )
     )
     writer.add_message(message)
     if not writer.task.is_active:
@@ -90,7 +92,7 @@ def _find_earlier_task(
     session: Session, message: CallerMessage, *, key_hash: bytes, body_hash: bytes
 ) -> str | None:
     """Return the public id of the task that already has this message, or None."""
-    query = select(a2a_message).filter_by(key_hash=key_hash)
+    query = select(A2AMessage.__table__).filter_by(key_hash=key_hash)
     row = session.execute(query).first()
     if row is None:
         return None

@@ -16,22 +16,22 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import bindparam, delete, select, update
+from sqlalchemy import bindparam, delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.a2a import models
 from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotFound
 from restante.context import PAGE_BYTES
+from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.inbox import ordering
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import select_by_event_id
+from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
+from restante.models.inbox import InboxEvent
 from restante.notifications.notify import notify_outcome
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
-from restante.storage.tables.inbox import agent_inbox
 
 MAX_MESSAGES = 100
 """The number of messages that a caller can send to one task."""
@@ -94,7 +94,7 @@ class Task:
 def find_task(session: Session, channel: Channel, public_id: str) -> Task:
     """Return one of the caller's tasks with the agent, without a lock. Raises TaskNotFound."""
     task_id = decode_id(Prefix.TASK, public_id) or bytes(16)
-    row = session.execute(select(a2a_task).where(a2a_task.c.task_id == task_id)).first()
+    row = session.execute(select(A2ATask.__table__).where(A2ATask.task_id == task_id)).first()
     if (
         row is None
         or (row.caller_id, row.agent_id) != (channel.caller.id, channel.agent_id)
@@ -107,8 +107,8 @@ def find_task(session: Session, channel: Channel, public_id: str) -> Task:
 def find_open_events(session: Session, task_ids: Collection[bytes]) -> dict[bytes, bytes]:
     """Return the task id of each event that these tasks still follow, by event id."""
     rows = session.execute(
-        select(a2a_message.c.event_id, a2a_message.c.task_id).where(
-            a2a_message.c.task_id.in_(sorted(task_ids)), a2a_message.c.is_open
+        select(A2AMessage.event_id, A2AMessage.task_id).where(
+            A2AMessage.task_id.in_(sorted(task_ids)), A2AMessage.is_open
         )
     )
     return {row.event_id: row.task_id for row in rows}
@@ -123,15 +123,15 @@ def lock_events(session: Session, event_ids: Collection[bytes]) -> None:
     """Lock events whose ordering keys are locked. Only a claim can be holding one of them."""
     if event_ids:
         session.execute(
-            select_by_event_id(agent_inbox.c.state)
-            .where(agent_inbox.c.event_id.in_(sorted(event_ids)))
+            select_by_event_id(InboxEvent.state)
+            .where(InboxEvent.event_id.in_(sorted(event_ids)))
             .with_for_update()
         ).all()
 
 
 def create_task(session: Session, task: Task) -> TaskWriter:
     """Insert a new task, and return a writer for its first entries."""
-    session.insert(a2a_task, **asdict(task))
+    session.execute(insert(A2ATask).values(**asdict(task)))
     return TaskWriter(session, task)
 
 
@@ -140,7 +140,7 @@ def lock_task(session: Session, task_id: bytes) -> TaskWriter:
     row = _LOCK_TASK.first(session, {"task": task_id})
     if row is None:
         raise TaskNotFound(encode_id(Prefix.TASK, task_id))
-    return TaskWriter(session, Task(**dict(zip(a2a_task.c.keys(), row, strict=True))))
+    return TaskWriter(session, Task(**dict(zip(A2ATask.__table__.c.keys(), row, strict=True))))
 
 
 class TaskWriter:
@@ -186,10 +186,10 @@ class TaskWriter:
         # An agent can claim and release an event any number of times.
         if task.state == models.TaskState.SUBMITTED and task.status_number > KEPT_RETRY_ENTRIES:
             self._session.execute(
-                delete(a2a_entry).where(
-                    a2a_entry.c.task_id == task.task_id,
-                    a2a_entry.c.number <= task.status_number - KEPT_RETRY_ENTRIES,
-                    a2a_entry.c.body.is_(None),
+                delete(A2AEntry).where(
+                    A2AEntry.task_id == task.task_id,
+                    A2AEntry.number <= task.status_number - KEPT_RETRY_ENTRIES,
+                    A2AEntry.body.is_(None),
                 )
             )
         self._entries = []
@@ -219,11 +219,11 @@ _CHANGING_COLUMNS = (
     "stored_bytes",
     "idle_since",
 )
-_IS_TASK = a2a_task.c.task_id == bindparam("task")
-_LOCK_TASK = CompiledStatement(select(a2a_task).where(_IS_TASK).with_for_update())
+_IS_TASK = A2ATask.task_id == bindparam("task")
+_LOCK_TASK = CompiledStatement(select(A2ATask.__table__).where(_IS_TASK).with_for_update())
 _UPDATE_TASK = CompiledStatement(
-    update(a2a_task).where(_IS_TASK).values({name: bindparam(name) for name in _CHANGING_COLUMNS})
+    update(A2ATask).where(_IS_TASK).values({name: bindparam(name) for name in _CHANGING_COLUMNS})
 )
 _INSERT_ENTRIES = BulkInsert(
-    a2a_entry, "task_id", "number", "kind", "created_at", "state", "artifact_hash", "body"
+    A2AEntry, "task_id", "number", "kind", "created_at", "state", "artifact_hash", "body"
 )

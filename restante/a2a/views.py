@@ -7,6 +7,7 @@ from typing import Any
 
 import orjson
 from sqlalchemy import ColumnElement, func, select, tuple_
+from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.models import TaskState
@@ -15,11 +16,10 @@ from restante.inbox.answers import build_answered_by
 from restante.inbox.rows import select_by_event_id
 from restante.inbox.timers import run_due
 from restante.inbox.waiting import LOCKED_TIMER_SECONDS
-from restante.session import Session
+from restante.models.a2a import A2AEntry, A2AMessage
+from restante.models.inbox import InboxEvent
+from restante.models.questions import Answer
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.tables.a2a import a2a_entry, a2a_message
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.questions import answer
 
 Json = dict[str, Any]
 
@@ -37,8 +37,8 @@ def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task,
     if not task.is_active:
         return task, None
     event_ids = sorted(find_open_events(session, [task.task_id]))
-    query = select_by_event_id(func.min(agent_inbox.c.due_at))
-    due_at = session.scalar(query.where(agent_inbox.c.event_id.in_(event_ids)))
+    query = select_by_event_id(func.min(InboxEvent.due_at))
+    due_at = session.scalar(query.where(InboxEvent.event_id.in_(event_ids)))
     if due_at is None:
         return task, None
     if (seconds := (due_at - database_now(session)).total_seconds()) > 0:
@@ -61,8 +61,8 @@ def serialize_tasks(
     """
     if not tasks:
         return []
-    is_history = a2a_entry.c.kind != EntryKind.ARTIFACT.value
-    wanted: ColumnElement[bool] = tuple_(a2a_entry.c.task_id, a2a_entry.c.number).in_(
+    is_history = A2AEntry.kind != EntryKind.ARTIFACT.value
+    wanted: ColumnElement[bool] = tuple_(A2AEntry.task_id, A2AEntry.number).in_(
         [(task.task_id, task.status_number) for task in tasks]
     )
     if history_length != 0:
@@ -71,9 +71,9 @@ def serialize_tasks(
         wanted |= ~is_history
     entries: dict[bytes, list[Any]] = {task.task_id: [] for task in tasks}
     for entry in session.execute(
-        select(a2a_entry)
-        .where(a2a_entry.c.task_id.in_(sorted(entries)), a2a_entry.c.body.is_not(None), wanted)
-        .order_by(a2a_entry.c.task_id, a2a_entry.c.number)
+        select(A2AEntry.__table__)
+        .where(A2AEntry.task_id.in_(sorted(entries)), A2AEntry.body.is_not(None), wanted)
+        .order_by(A2AEntry.task_id, A2AEntry.number)
     ):
         entries[entry.task_id].append(entry)
     metadata = _load_metadata(session, tasks)
@@ -88,13 +88,13 @@ def list_updates(session: Session, task: Task, after_number: int) -> list[Json]:
     if task.last_number <= after_number:
         return []
     entries = session.execute(
-        select(a2a_entry)
+        select(A2AEntry.__table__)
         .where(
-            a2a_entry.c.task_id == task.task_id,
-            a2a_entry.c.number.between(after_number + 1, task.last_number),
-            a2a_entry.c.kind != EntryKind.MESSAGE.value,
+            A2AEntry.task_id == task.task_id,
+            A2AEntry.number.between(after_number + 1, task.last_number),
+            A2AEntry.kind != EntryKind.MESSAGE.value,
         )
-        .order_by(a2a_entry.c.number)
+        .order_by(A2AEntry.number)
     )
     updates = [_build_update(task, entry) for entry in entries]
     if metadata := _load_metadata(session, [task]).get(task.task_id):
@@ -111,9 +111,9 @@ def _load_metadata(session: Session, tasks: Sequence[Task]) -> dict[bytes, Json]
     if not completed:
         return {}
     rows = session.execute(
-        select(a2a_message.c.task_id, answer.c.operator_id, answer.c.email)
-        .outerjoin(answer, answer.c.event_id == a2a_message.c.event_id)
-        .where(a2a_message.c.task_id.in_(completed))
+        select(A2AMessage.task_id, Answer.operator_id, Answer.email)
+        .outerjoin(Answer, Answer.event_id == A2AMessage.event_id)
+        .where(A2AMessage.task_id.in_(completed))
     )
     return {
         row.task_id: {"metadata": {"answered_by": build_answered_by(row.operator_id, row.email)}}

@@ -12,8 +12,10 @@ from dataclasses import replace
 from typing import Any
 
 import orjson
-from sqlalchemy import update
+from sqlalchemy import insert, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import Client, ClientStatus, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
@@ -24,13 +26,11 @@ from restante.accounts.tenants import MAX_PENDING, check_server_limit
 from restante.accounts.throttle import NO_CLAIMS, notify_agent
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import ValidationFailed
+from restante.ids import new_id
+from restante.models.inbox import Inbox
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import inbox
 
 MAX_CAPABILITIES = 100
 _CAPABILITY = re.compile(r"[A-Za-z0-9._:/-]{1,128}")
@@ -79,12 +79,13 @@ def create_agent(
             "a2a": a2a,
         },
     )
-    session.insert(
-        inbox,
-        recipient_id=agent.id,
-        tenant_id=tenant_id,
-        epoch=new_id(),
-        changed_at=database_now(session),  # This keeps a poller's first interval short.
+    session.execute(
+        insert(Inbox).values(
+            recipient_id=agent.id,
+            tenant_id=tenant_id,
+            epoch=new_id(),
+            changed_at=database_now(session),  # This keeps a poller's first interval short.
+        )
     )
     return agent
 
@@ -264,4 +265,8 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _update_agent(session: Session, agent: Client, row: Mapping[str, Any]) -> None:
-    session.execute(update(principal).where(principal.c.principal_id == agent.id).values(row))
+    session.execute(
+        update(models.accounts.Client)
+        .where(models.accounts.Client.principal_id == agent.id)
+        .values(row)
+    )

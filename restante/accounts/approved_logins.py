@@ -11,16 +11,16 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, delete, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
-from restante.session import Session
+from restante.ids import Prefix, PublicIdProperty, encode_id
+from restante.models.accounts import Client
+from restante.models.auth import AuthorizationCode, Credential, DeviceAuthorization, Login
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id
 from restante.storage.loading import RowLoader, as_public_id
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import authorization_code, device_authorization, refresh_family
 
 DEVICE = "device"
 """The kind of the credential that a device login or a browser login creates."""
@@ -46,9 +46,9 @@ class ApprovedLogin:
 
 _LOGINS = RowLoader(
     ApprovedLogin,
-    refresh_family,
-    agent_id=as_public_id(refresh_family.c.principal_id, Prefix.AGENT),
-    agent_name=principal.c.name,
+    Login.__table__,
+    agent_id=as_public_id(Login.principal_id, Prefix.AGENT),
+    agent_name=Client.name,
 )
 
 
@@ -56,26 +56,26 @@ def list_approved_logins(
     session: Session, operator_id: bytes, *, limit: int | None = None
 ) -> list[ApprovedLogin]:
     """Return the live logins that an operator approved, newest first, at most `limit` if given."""
-    return _list_logins(session, refresh_family.c.approved_by == operator_id, limit)
+    return _list_logins(session, Login.approved_by == operator_id, limit)
 
 
 def list_client_logins(session: Session, client_id: str) -> list[ApprovedLogin]:
     """Return the live logins of an OAuth client in all tenants, newest first."""
-    return _list_logins(session, refresh_family.c.client == client_id, None)
+    return _list_logins(session, Login.client == client_id, None)
 
 
 def _list_logins(
     session: Session, condition: ColumnElement[bool], limit: int | None
 ) -> list[ApprovedLogin]:
-    family = refresh_family.c
+    family = Login
     query = (
         _LOGINS.select()
-        .join(credential, credential.c.credential_id == family.family_id)
-        .join(principal, principal.c.principal_id == family.principal_id)
+        .join(Credential, Credential.credential_id == family.family_id)
+        .join(Client, Client.principal_id == family.principal_id)
         .where(
             condition,
             family.expires_at > database_now(session),
-            credential.c.revoked_at.is_(None),
+            Credential.revoked_at.is_(None),
         )
         .order_by(family.family_id.desc())
         .limit(limit)
@@ -104,7 +104,7 @@ def revoke_logins(
     revoked = [
         login
         for login in logins
-        if mark_revoked(session, credential.c.credential_id == login.id, now)
+        if mark_revoked(session, Credential.credential_id == login.id, now)
     ]
     for login in revoked:
         reason = f"{DEVICE} {login.credential_id}, {cause}"
@@ -119,9 +119,9 @@ def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
 
     Otherwise such an approval could become a login after the operator's logins were reviewed.
     """
-    device = device_authorization.c
+    device = DeviceAuthorization
     session.execute(
-        update(device_authorization)
+        update(DeviceAuthorization)
         .where(
             device.expires_at > database_now(session),
             device.decided_by == operator_id,
@@ -129,9 +129,9 @@ def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
         )
         .values(status="denied")
     )
-    code = authorization_code.c
+    code = AuthorizationCode
     session.execute(
-        delete(authorization_code).where(
+        delete(AuthorizationCode).where(
             code.expires_at > database_now(session),
             code.approved_by == operator_id,
             code.family_id.is_(None),

@@ -9,11 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, Table, select
+from sqlalchemy.orm import Session
 
 from restante.errors import LimitReached, NotFound
-from restante.session import Session
+from restante.models.accounts import Tenant
 from restante.storage.loading import count_rows
-from restante.storage.tables.accounts import tenant
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +64,6 @@ def lock_tenant_row(session: Session, tenant_id: bytes) -> None:
     Call this before checking that a name is free. Otherwise the second of two concurrent creations
     with the same name could be told that the limit is reached, instead of that the object exists.
     """
-    query = select(tenant.c.status).filter_by(tenant_id=tenant_id)
+    query = select(Tenant.status).filter_by(tenant_id=tenant_id)
     if session.execute(query.with_for_update()).first() is None:
         raise NotFound("The tenant does not exist.")

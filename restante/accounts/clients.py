@@ -9,10 +9,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
 
-from sqlalchemy import Select, delete, select, update
+from sqlalchemy import delete, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.names import find_client_id
 from restante.accounts.offboarding import (
     close_inbox,
@@ -25,15 +26,16 @@ from restante.accounts.revocation import mark_revoked
 from restante.accounts.throttle import Throttle
 from restante.audit.entries import Action
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.accounts import GrantedScope
+from restante.models.auth import Credential
+from restante.models.inbox import Presence
+from restante.models.types import AnySelect
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import credential, granted_scope, principal
-from restante.storage.tables.inbox import presence
 from restante.storage.text import contains_text
 
 NAME_INDEX_HINT = "FORCE INDEX (uq_restante_principal_tenant_id_kind_name)"
@@ -87,7 +89,10 @@ class Client:
 
 
 CLIENTS = RowLoader(
-    Client, principal, last_seen_at=presence.c.last_seen_at, polled_at=presence.c.polled_at
+    Client,
+    models.accounts.Client.__table__,
+    last_seen_at=Presence.last_seen_at,
+    polled_at=Presence.polled_at,
 )
 
 
@@ -116,19 +121,23 @@ def list_clients(
     filters = (status or "", name or "", name_part or "")
     list_key = ("machines", admin.tenant_id.hex(), kind.value, *filters)
     query = select_clients().where(
-        principal.c.tenant_id == admin.tenant_id,
-        principal.c.kind == kind.value,
-        principal.c.status != ClientStatus.REMOVED.value
+        models.accounts.Client.tenant_id == admin.tenant_id,
+        models.accounts.Client.kind == kind.value,
+        models.accounts.Client.status != ClientStatus.REMOVED.value
         if status is None
-        else principal.c.status == status.value,
+        else models.accounts.Client.status == status.value,
     )
     if name is not None:
-        query = query.where(principal.c.name == name)
+        query = query.where(models.accounts.Client.name == name)
     if name_part:
-        query = query.where(contains_text(principal.c.name, name_part))
+        query = query.where(contains_text(models.accounts.Client.name, name_part))
     is_rare = status not in (None, ClientStatus.ACTIVE) and name is None
-    query = query.with_hint(principal, STATUS_INDEX_HINT if is_rare else NAME_INDEX_HINT, "mysql")
-    page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
+    query = query.with_hint(
+        models.accounts.Client, STATUS_INDEX_HINT if is_rare else NAME_INDEX_HINT, "mysql"
+    )
+    page = fetch_page(
+        session, query, list_key, by=models.accounts.Client.name, limit=limit, token=token
+    )
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     clients = [CLIENTS.build(row) for row in page.items if name in (None, row.name)]
     return Page(clients, page.next_token)
@@ -145,12 +154,14 @@ def find_client(
     """
     client_id = decode_id(kind.prefix, public_id)
     conditions = (
-        principal.c.principal_id == client_id,
-        principal.c.tenant_id == tenant_id,
-        principal.c.kind == kind.value,
+        models.accounts.Client.principal_id == client_id,
+        models.accounts.Client.tenant_id == tenant_id,
+        models.accounts.Client.kind == kind.value,
     )
     if locked:
-        session.execute(select(principal.c.principal_id).where(*conditions).with_for_update())
+        session.execute(
+            select(models.accounts.Client.principal_id).where(*conditions).with_for_update()
+        )
     return CLIENTS.one(session, select_clients().where(*conditions))
 
 
@@ -198,9 +209,11 @@ def read_client(
     return find_client(session, admin.tenant_id, kind, public_id)
 
 
-def select_clients() -> Select[Any]:
+def select_clients() -> AnySelect:
     """Return an unfiltered query for `CLIENTS`."""
-    return CLIENTS.select().outerjoin(presence, presence.c.recipient_id == principal.c.principal_id)
+    return CLIENTS.select().outerjoin(
+        Presence, Presence.recipient_id == models.accounts.Client.principal_id
+    )
 
 
 _ACTIONS: Mapping[tuple[PrincipalKind, ClientStatus], Action] = {
@@ -240,15 +253,15 @@ def set_status(
         raise removed_error(kind)
     if status is ClientStatus.REMOVED and kind is PrincipalKind.AGENT:
         close_inbox(session, admin, client.id)
-    is_client = principal.c.principal_id == client.id
-    session.execute(update(principal).where(is_client).values(status=status.value))
+    is_client = models.accounts.Client.principal_id == client.id
+    session.execute(update(models.accounts.Client).where(is_client).values(status=status.value))
     if status is not ClientStatus.ACTIVE:
         pause_schedules(session, admin, client.public_id)
     if status is ClientStatus.REMOVED:
         release_rooms(session, admin.tenant_id, client.id, client.public_id)
         retire_webhooks_and_keys(session, client.id)
-        mark_revoked(session, credential.c.principal_id == client.id, database_now(session))
-        session.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
+        mark_revoked(session, Credential.principal_id == client.id, database_now(session))
+        session.execute(delete(GrantedScope).where(GrantedScope.principal_id == client.id))
     action = _ACTIONS[kind, status]
     audit_reason = client.name if reason is None else f"{client.name}: {reason}"
     admin.record(session, action, client.public_id, reason=audit_reason)

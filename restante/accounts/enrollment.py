@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sqlalchemy import bindparam, select
+from sqlalchemy import bindparam, insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus
@@ -20,12 +21,12 @@ from restante.accounts.names import check_name, find_client_id
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import TokenTooOld, ValidationFailed
+from restante.ids import decode_id, encode_id, new_id
+from restante.models.accounts import Client
+from restante.models.auth import Credential
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import Scope
-from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.ids import decode_id, encode_id, new_id
-from restante.storage.tables.accounts import credential, principal
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret, new_secret
 
@@ -55,13 +56,14 @@ def add_client_secret(
 ) -> str:
     """Create and return a client secret. Only its hash is stored, so it cannot be read again."""
     secret = new_secret(_SECRET_PREFIX)
-    session.insert(
-        credential,
-        credential_id=credential_id or new_id(),
-        principal_id=principal_id,
-        kind=CLIENT_SECRET,
-        secret_hash=hash_secret(secret),
-        created_at=database_now(session),
+    session.execute(
+        insert(Credential).values(
+            credential_id=credential_id or new_id(),
+            principal_id=principal_id,
+            kind=CLIENT_SECRET,
+            secret_hash=hash_secret(secret),
+            created_at=database_now(session),
+        )
     )
     return secret
 
@@ -117,19 +119,19 @@ def parse_client_id(client_id: str) -> tuple[PrincipalKind, bytes]:
 
 _SELECT_LIVE_CREDENTIALS = (
     select(
-        principal.c.principal_id,
-        principal.c.tenant_id,
-        credential.c.credential_id,
-        credential.c.secret_hash,
-        credential.c.public_jwk,
+        Client.principal_id,
+        Client.tenant_id,
+        Credential.credential_id,
+        Credential.secret_hash,
+        Credential.public_jwk,
     )
-    .join(credential, credential.c.principal_id == principal.c.principal_id)
+    .join(Credential, Credential.principal_id == Client.principal_id)
     .where(
-        principal.c.principal_id == bindparam("client"),
-        principal.c.kind == bindparam("client_kind"),
-        principal.c.status == "active",
-        credential.c.kind == bindparam("of_kind"),
-        credential.c.revoked_at.is_(None),
+        Client.principal_id == bindparam("client"),
+        Client.kind == bindparam("client_kind"),
+        Client.status == "active",
+        Credential.kind == bindparam("of_kind"),
+        Credential.revoked_at.is_(None),
     )
 )
 
@@ -177,18 +179,19 @@ def enroll_client(
             "/name", f"must be unique, but {article} named {name!r} already exists"
         )
     cap = caps.AGENTS if kind is PrincipalKind.AGENT else caps.SERVICES
-    is_live = principal.c.status != ClientStatus.REMOVED.value
-    cap.reserve(session, tenant_id, principal, principal.c.kind == kind.value, is_live)
+    is_live = Client.status != ClientStatus.REMOVED.value
+    cap.reserve(session, tenant_id, Client.__table__, Client.kind == kind.value, is_live)
     principal_id = new_id()
     with retry_on_duplicate():
-        session.insert(
-            principal,
-            principal_id=principal_id,
-            tenant_id=tenant_id,
-            kind=kind.value,
-            name=name,
-            created_at=database_now(session),
-            **(columns or {}),
+        session.execute(
+            insert(Client).values(
+                principal_id=principal_id,
+                tenant_id=tenant_id,
+                kind=kind.value,
+                name=name,
+                created_at=database_now(session),
+                **(columns or {}),
+            )
         )
     add_grants(session, principal_id, grants)
     secret = add_client_secret(session, principal_id) if with_secret else ""

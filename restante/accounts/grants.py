@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, delete, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
 from restante.accounts.operators import Administrator
@@ -18,6 +19,8 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, PublicIdProperty
+from restante.models.accounts import Client, GrantedScope
 from restante.notifications.notify import NEW_GRANTS, notify
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
@@ -31,10 +34,8 @@ from restante.permissions.scopes import (
     parse_scopes,
 )
 from restante.permissions.token_scopes import resolve_login_scopes
-from restante.session import Session
-from restante.storage.ids import Prefix, PublicIdProperty
+from restante.storage.loading import insert_many
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.text import contains_text
 
 MAX_GRANTS = 200
@@ -85,12 +86,12 @@ def check_grants(
 def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -> None:
     """Grant scopes to a principal, which must not have any of them yet."""
     rows = [{"principal_id": principal_id, "scope": str(scope)} for scope in scopes]
-    session.insert_many(granted_scope, rows)
+    insert_many(session, GrantedScope, rows)
 
 
 def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     """Return a principal's current grants."""
-    texts = session.execute(select(granted_scope.c.scope).filter_by(principal_id=principal_id))
+    texts = session.execute(select(GrantedScope.scope).filter_by(principal_id=principal_id))
     return parse_scopes(texts.scalars())
 
 
@@ -164,9 +165,9 @@ def replace_grants(
         notify(session, agent.id, NEW_GRANTS)
     if withdrawn:
         session.execute(
-            delete(granted_scope).where(
-                granted_scope.c.principal_id == agent.id,
-                granted_scope.c.scope.in_([str(scope) for scope in withdrawn]),
+            delete(GrantedScope).where(
+                GrantedScope.principal_id == agent.id,
+                GrantedScope.scope.in_([str(scope) for scope in withdrawn]),
             )
         )
     add_grants(session, agent.id, given)
@@ -264,18 +265,18 @@ def list_agent_grants(
     """
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
     list_key = ("granted", admin.tenant_id.hex(), name_part, project or "", verb or "")
-    query = select(principal.c.principal_id, principal.c.name, principal.c.status).where(
-        principal.c.tenant_id == admin.tenant_id,
-        principal.c.kind == PrincipalKind.AGENT.value,
-        principal.c.status != ClientStatus.REMOVED.value,
+    query = select(Client.principal_id, Client.name, Client.status).where(
+        Client.tenant_id == admin.tenant_id,
+        Client.kind == PrincipalKind.AGENT.value,
+        Client.status != ClientStatus.REMOVED.value,
     )
     if name_part:
-        query = query.where(contains_text(principal.c.name, name_part))
+        query = query.where(contains_text(Client.name, name_part))
     if project or verb:
         slugs = [project] if project else list(load_projects(session, admin.tenant_id))
         query = query.where(has_grant(slugs, [verb] if verb else list(ScopeAction)))
-        query = query.with_hint(principal, NAME_INDEX_HINT, "mysql")
-    page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
+        query = query.with_hint(Client, NAME_INDEX_HINT, "mysql")
+    page = fetch_page(session, query, list_key, by=Client.name, limit=limit, token=token)
     grants = load_grants_by_principal(session, [row.principal_id for row in page.items])
     return page.map(
         lambda row: AgentGrants(
@@ -291,14 +292,12 @@ def load_grants_by_principal(
     grants: defaultdict[bytes, set[str]] = defaultdict(set)
     if ids:
         rows = session.execute(
-            select(granted_scope)
+            select(GrantedScope.__table__)
             # Without statistics, MySQL would scan all grants. The join makes it look up each id.
-            .join_from(
-                principal, granted_scope, granted_scope.c.principal_id == principal.c.principal_id
-            )
-            .where(principal.c.principal_id.in_(sorted(ids)))
+            .join_from(Client, GrantedScope, GrantedScope.principal_id == Client.principal_id)
+            .where(Client.principal_id.in_(sorted(ids)))
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
+            .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")
         )
         for row in rows:
             grants[row.principal_id].add(row.scope)
@@ -309,10 +308,10 @@ def has_grant(slugs: Iterable[str], verbs: Sequence[ScopeAction]) -> ColumnEleme
     """Build the condition that a `principal` has one of the actions in one of the projects or in `*`."""
     scopes = [str(ProjectScope(slug, verb)) for slug in (*slugs, ALL_PROJECTS) for verb in verbs]
     grant = (
-        select(granted_scope.c.principal_id)
-        .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
-        .where(granted_scope.c.principal_id == principal.c.principal_id)
-        .where(granted_scope.c.scope.in_(scopes))
+        select(GrantedScope.principal_id)
+        .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")
+        .where(GrantedScope.principal_id == Client.principal_id)
+        .where(GrantedScope.scope.in_(scopes))
     )
     # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
     return grant.limit(1).scalar_subquery().is_not(None)

@@ -7,16 +7,17 @@ import re
 from collections.abc import Iterable
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.accounts import Client, Project
+from restante.models.callbacks import Callback
+from restante.models.members import Member
+from restante.models.schedules import Schedule
+from restante.models.sources import Source
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import SLUG
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.accounts import operator, principal, project
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.sources import source
-from restante.storage.tables.webhooks import callback
 
 MAX_NAME_LENGTH = 190
 ME = "me"
@@ -66,17 +67,17 @@ def check_slug(slug: str) -> str:
 
 
 _CALLBACK_NAME = (
-    select("webhook of " + principal.c.name)
-    .where(principal.c.principal_id == callback.c.agent_id)
+    select("webhook of " + Client.name)
+    .where(Client.principal_id == Callback.agent_id)
     .scalar_subquery()
 )
 _NAME_SOURCES = (
-    ((Prefix.OPERATOR,), operator, operator.c.operator_id, operator.c.email),
-    ((Prefix.AGENT, Prefix.SERVICE), principal, principal.c.principal_id, principal.c.name),
-    ((Prefix.PROJECT,), project, project.c.project_id, project.c.slug),
-    ((Prefix.CALLBACK,), callback, callback.c.callback_id, _CALLBACK_NAME),
-    ((Prefix.SOURCE,), source, source.c.source_id, source.c.name),
-    ((Prefix.SCHEDULE,), schedule, schedule.c.schedule_id, schedule.c.name),
+    ((Prefix.OPERATOR,), Member.__table__, Member.operator_id, Member.email),
+    ((Prefix.AGENT, Prefix.SERVICE), Client.__table__, Client.principal_id, Client.name),
+    ((Prefix.PROJECT,), Project.__table__, Project.project_id, Project.slug),
+    ((Prefix.CALLBACK,), Callback.__table__, Callback.callback_id, _CALLBACK_NAME),
+    ((Prefix.SOURCE,), Source.__table__, Source.source_id, Source.name),
+    ((Prefix.SCHEDULE,), Schedule.__table__, Schedule.schedule_id, Schedule.name),
 )
 
 
@@ -114,13 +115,13 @@ def find_agent_id_by_name(session: Session, tenant_id: bytes, name: str) -> byte
 
 def load_client_name(session: Session, principal_id: bytes) -> str:
     """Return the name of an agent or service that exists."""
-    query = select(principal.c.name).filter_by(principal_id=principal_id)
+    query = select(Client.name).filter_by(principal_id=principal_id)
     return str(session.execute(query).scalar_one())
 
 
 def find_client_tenant_id(session: Session, principal_id: bytes) -> bytes | None:
     """Return the id of an agent's or a service's tenant, or None if there is no such client."""
-    query = select(principal.c.tenant_id).filter_by(principal_id=principal_id)
+    query = select(Client.tenant_id).filter_by(principal_id=principal_id)
     return session.scalar(query)
 
 
@@ -145,7 +146,7 @@ def derive_unknown_id(name: str) -> bytes:
 def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None:
     """Return the public id of the operator, else agent, else service with this email or name."""
     row_id = session.scalar(
-        select(operator.c.operator_id).filter_by(tenant_id=tenant_id, email=name.lower())
+        select(Member.operator_id).filter_by(tenant_id=tenant_id, email=name.lower())
     )
     if row_id is not None:
         return encode_id(Prefix.OPERATOR, row_id)
@@ -160,7 +161,7 @@ def find_client_id(
 ) -> bytes | None:
     """Return the id of the agent or service with this name, even if it is removed, or None."""
     rows = session.execute(
-        select(principal.c.principal_id, principal.c.name).filter_by(
+        select(Client.principal_id, Client.name).filter_by(
             tenant_id=tenant_id, kind=kind.value, name=name
         )
     )

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from sqlalchemy import delete, exists, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.ids import Prefix, encode_id, new_id
 from restante.lifecycle import RECIPIENT_REMOVED
-from restante.session import Session
+from restante.models.auth import SigningKey
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import Callback, CallbackSecret
+from restante.models.coordination import Room, RoomMember, RoomPost
+from restante.models.inbox import Inbox
+from restante.models.schedules import Schedule
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.auth import signing_key
-from restante.storage.tables.coordination import room, room_member, room_post
-from restante.storage.tables.inbox import inbox
-from restante.storage.tables.quarantine import triage_job
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.webhooks import callback, callback_secret
 from restante.storage.transaction import InboxLocked, holds_turn
 
 CREATOR_INACTIVE = (
@@ -29,10 +29,10 @@ def pause_schedules(session: Session, admin: Administrator, creator: str) -> Non
 
     A schedule outlives the credential that created it, which may have been stolen.
     """
-    running = (schedule.c.created_by == creator, schedule.c.next_at.is_not(None))
-    ids = session.scalars(select(schedule.c.schedule_id).where(*running).with_for_update()).all()
+    running = (Schedule.created_by == creator, Schedule.next_at.is_not(None))
+    ids = session.scalars(select(Schedule.schedule_id).where(*running).with_for_update()).all()
     session.execute(
-        update(schedule)
+        update(Schedule)
         .where(*running)
         .values(next_at=None, due_at=None, paused_reason=CREATOR_INACTIVE, delayed_reason=None)
     )
@@ -48,14 +48,14 @@ def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None
     runs the job.
     """
     actor = admin.audit.actor
-    lock = select(inbox.c.recipient_id).filter_by(recipient_id=agent_id).with_for_update
+    lock = select(Inbox.recipient_id).filter_by(recipient_id=agent_id).with_for_update
     if holds_turn(session) and not session.scalar(lock(skip_locked=True)):
         raise InboxLocked(agent_id, lambda retry: retry.scalar(lock()))
-    session.execute(update(inbox).filter_by(recipient_id=agent_id).values(closed=True))
-    used = select(inbox.c.head + inbox.c.scheduled_total).where(inbox.c.recipient_id == agent_id)
+    session.execute(update(Inbox).filter_by(recipient_id=agent_id).values(closed=True))
+    used = select(Inbox.head + Inbox.scheduled_total).where(Inbox.recipient_id == agent_id)
     if session.scalar(used):
         now = database_now(session)
-        job = insert(triage_job).values(
+        job = insert(BulkJob).values(
             job_id=new_id(),
             tenant_id=admin.tenant_id,
             agent_id=agent_id,
@@ -73,18 +73,18 @@ def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None
 def retire_webhooks_and_keys(session: Session, client_id: bytes) -> None:
     """Remove a removed client's webhooks and revoke its signing keys, so that they are pruned."""
     now = database_now(session)
-    keys = update(signing_key).filter_by(principal_id=client_id, revoked_at=None)
+    keys = update(SigningKey).filter_by(principal_id=client_id, revoked_at=None)
     session.execute(keys.values(revoked_at=now))
-    webhooks = select(callback.c.callback_id).filter_by(agent_id=client_id, removed_at=None)
+    webhooks = select(Callback.callback_id).filter_by(agent_id=client_id, removed_at=None)
     for callback_id in sorted(session.scalars(webhooks)):
         session.execute(
-            update(callback)
+            update(Callback)
             .filter_by(callback_id=callback_id)
             .values(status="removed", changed_at=now, removed_at=now)
             .values(due_at=None, challenge_due_at=None, challenge_id=None)
-            .values(lease_generation=callback.c.lease_generation + 1)
+            .values(lease_generation=Callback.lease_generation + 1)
         )
-        session.execute(delete(callback_secret).filter_by(callback_id=callback_id))
+        session.execute(delete(CallbackSecret).filter_by(callback_id=callback_id))
 
 
 def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_id: str) -> None:
@@ -93,17 +93,17 @@ def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_i
     Its own rooms are deleted at once if they have no members and no posts. Retention deletes the
     other rooms that are left without members.
     """
-    is_own, is_member = room.c.created_by == public_id, room_member.c.agent_id == client_id
-    has_members = exists().where(room_member.c.room_id == room.c.room_id)
-    has_posts = exists().where(room_post.c.room_id == room.c.room_id)
-    rooms = select(room.c.room_id)
-    found = rooms.where(room.c.tenant_id == tenant_id, is_own | has_members.where(is_member))
-    is_affected = room.c.room_id.in_(session.scalars(found).all())
+    is_own, is_member = Room.created_by == public_id, RoomMember.agent_id == client_id
+    has_members = exists().where(RoomMember.room_id == Room.room_id)
+    has_posts = exists().where(RoomPost.room_id == Room.room_id)
+    rooms = select(Room.room_id)
+    found = rooms.where(Room.tenant_id == tenant_id, is_own | has_members.where(is_member))
+    is_affected = Room.room_id.in_(session.scalars(found).all())
     session.execute(rooms.where(is_affected).with_for_update())
-    session.execute(delete(room_member).where(is_member))
-    session.execute(delete(room).where(is_affected, is_own, ~has_members, ~has_posts))
+    session.execute(delete(RoomMember).where(is_member))
+    session.execute(delete(Room).where(is_affected, is_own, ~has_members, ~has_posts))
     session.execute(
-        update(room)
-        .where(is_affected, ~has_members, room.c.empty_since.is_(None))
+        update(Room)
+        .where(is_affected, ~has_members, Room.empty_since.is_(None))
         .values(empty_since=database_now(session))
     )

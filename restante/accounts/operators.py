@@ -14,26 +14,22 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import Select, and_, delete, select, update
+from sqlalchemy import and_, delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, AuditContext
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
+from restante.ids import Prefix, PublicIdProperty, encode_id, new_id
+from restante.models.accounts import Tenant
+from restante.models.members import Member, MemberChannel, MemberSession, SignInLink
+from restante.models.types import AnySelect
 from restante.permissions import roles
 from restante.permissions.principal import NoSingleScope, Principal
 from restante.permissions.scopes import Scope, TenantScope
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id
-from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import (
-    member_channel,
-    operator,
-    operator_session,
-    sign_in_link,
-    tenant,
-)
+from restante.storage.loading import RowLoader, change_rows
 from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import retry_on_duplicate
 
@@ -79,12 +75,12 @@ class Operator:
 
 OPERATORS = RowLoader(
     Operator,
-    operator,
-    tenant_name=tenant.c.name,
-    subject_key=operator.c.oidc_hash,
+    Member.__table__,
+    tenant_name=Tenant.name,
+    subject_key=Member.oidc_hash,
     tenant_suspended=and_(
-        operator.c.tenant_id.is_not(None),
-        tenant.c.status.is_distinct_from(TenantStatus.ACTIVE.value),
+        Member.tenant_id.is_not(None),
+        Tenant.status.is_distinct_from(TenantStatus.ACTIVE.value),
     ),
 )
 
@@ -116,14 +112,15 @@ def invite_operator(
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already a member")
     operator_id = new_id()
     with retry_on_duplicate():
-        session.insert(
-            operator,
-            operator_id=operator_id,
-            tenant_id=tenant_id,
-            email=email,
-            role=role.value,
-            status=OperatorStatus.INVITED.value,
-            created_at=database_now(session),
+        session.execute(
+            insert(Member).values(
+                operator_id=operator_id,
+                tenant_id=tenant_id,
+                email=email,
+                role=role.value,
+                status=OperatorStatus.INVITED.value,
+                created_at=database_now(session),
+            )
         )
     invited = get_operator(session, operator_id)
     reason = f"{email}, {role}"
@@ -148,8 +145,8 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
         NotFound: No operator has the address.
         AmbiguousOperator: Operators in several tenants have it.
     """
-    conditions = () if tenant_id is None else (operator.c.tenant_id == tenant_id,)
-    has_email = operator.c.email == email.translate(_ASCII_LOWERCASE)
+    conditions = () if tenant_id is None else (Member.tenant_id == tenant_id,)
+    has_email = Member.email == email.translate(_ASCII_LOWERCASE)
     matches = find_operators(session, has_email, *conditions)
     if not matches:
         raise NotFound(
@@ -163,34 +160,31 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
 
 def lookup_operator(session: Session, email: str, tenant_id: bytes | None) -> Operator | None:
     """Return the tenant's operator with this address, or None. Tenant None is the platform."""
-    has_email = operator.c.email == check_email(email)
-    matches = find_operators(session, has_email, operator.c.tenant_id == tenant_id)
+    has_email = Member.email == check_email(email)
+    matches = find_operators(session, has_email, Member.tenant_id == tenant_id)
     return matches[0] if matches else None
 
 
 def get_operator(session: Session, operator_id: bytes) -> Operator:
     """Return the operator with this id, or raise NotFound."""
-    return OPERATORS.one(session, select_operators().where(operator.c.operator_id == operator_id))
+    return OPERATORS.one(session, select_operators().where(Member.operator_id == operator_id))
 
 
 def lock_operator(session: Session, operator_id: bytes) -> Operator:
     """Lock the operator's row and return the operator, or raise NotFound."""
-    session.execute(
-        select(operator.c.operator_id).filter_by(operator_id=operator_id).with_for_update()
-    )
+    session.execute(select(Member.operator_id).filter_by(operator_id=operator_id).with_for_update())
     return get_operator(session, operator_id)
 
 
 def mark_signed_in(session: Session, account: Operator) -> bool:
     """Mark the operator as active and signed in. Return False if they have been disabled."""
-    result = session.execute(
-        update(operator)
-        .where(
-            operator.c.operator_id == account.id, operator.c.status != OperatorStatus.DISABLED.value
-        )
-        .values(status=OperatorStatus.ACTIVE.value, signed_in_at=database_now(session))
+    result = change_rows(
+        session,
+        update(Member)
+        .where(Member.operator_id == account.id, Member.status != OperatorStatus.DISABLED.value)
+        .values(status=OperatorStatus.ACTIVE.value, signed_in_at=database_now(session)),
     )
-    return bool(result.rowcount)
+    return bool(result)
 
 
 def disable_operator(
@@ -201,14 +195,15 @@ def disable_operator(
     audit: AuditContext = IN_PROCESS,
 ) -> None:
     """Disable an operator and delete their sessions, links and notification URL, or raise NotFound."""
-    result = session.execute(
-        update(operator)
+    result = change_rows(
+        session,
+        update(Member)
         .filter_by(operator_id=operator_id, tenant_id=tenant_id)
-        .values(status=OperatorStatus.DISABLED.value)
+        .values(status=OperatorStatus.DISABLED.value),
     )
-    if not result.rowcount:
+    if not result:
         raise NotFound
-    for table in (operator_session, sign_in_link, member_channel):
+    for table in (MemberSession.__table__, SignInLink.__table__, MemberChannel.__table__):
         session.execute(delete(table).where(table.c.operator_id == operator_id))
     cancel_unused_approvals(session, operator_id)
     target = encode_id(Prefix.OPERATOR, operator_id)
@@ -221,7 +216,7 @@ def enable_operator(
     """Let a disabled operator sign in again. Other operators are left unchanged."""
     if account.status is not OperatorStatus.DISABLED:
         return account
-    query = select(operator.c.signed_in_at).filter_by(operator_id=account.id)
+    query = select(Member.signed_in_at).filter_by(operator_id=account.id)
     signed_in_at = session.execute(query).scalar_one()
     status = OperatorStatus.INVITED if signed_in_at is None else OperatorStatus.ACTIVE
     update_operator(session, account, status=status.value)
@@ -261,7 +256,7 @@ def change_role(
 
 def update_operator(session: Session, account: Operator, **values: Any) -> None:
     """Set columns of an operator's row."""
-    statement = update(operator).where(operator.c.operator_id == account.id)
+    statement = update(Member).where(Member.operator_id == account.id)
     session.execute(statement.values(values))
 
 
@@ -270,26 +265,26 @@ def delete_device_links(session: Session, operator_id: bytes) -> None:
 
     Call this before ending a session, so that its holder cannot return with such a link.
     """
-    unused = delete(sign_in_link).filter_by(operator_id=operator_id, used_at=None)
+    unused = delete(SignInLink).filter_by(operator_id=operator_id, used_at=None)
     session.execute(unused.filter_by(purpose="sign_in", issuer_id=operator_id))
 
 
 def delete_sessions(session: Session, account: Operator) -> int:
     """Delete an operator's sessions without auditing each one, and return their number."""
     delete_device_links(session, account.id)
-    statement = delete(operator_session).where(operator_session.c.operator_id == account.id)
-    return session.execute(statement).rowcount
+    statement = delete(MemberSession).where(MemberSession.operator_id == account.id)
+    return change_rows(session, statement)
 
 
-def select_operators(*extra_columns: Any) -> Select[Any]:
+def select_operators(*extra_columns: Any) -> AnySelect:
     """Return a query for operators with their tenants' names and any extra columns."""
-    in_tenant = tenant.c.tenant_id == operator.c.tenant_id
-    return OPERATORS.select(*extra_columns).outerjoin(tenant, in_tenant)
+    in_tenant = Tenant.tenant_id == Member.tenant_id
+    return OPERATORS.select(*extra_columns).outerjoin(Tenant, in_tenant)
 
 
 def find_operators(session: Session, *where: Any) -> list[Operator]:
     """Return the operators that meet all of the conditions, oldest first."""
-    return OPERATORS.all(session, select_operators().where(*where).order_by(operator.c.operator_id))
+    return OPERATORS.all(session, select_operators().where(*where).order_by(Member.operator_id))
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,12 +9,12 @@ from math import inf
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.egress.errors import EgressRefused
 from restante.egress.url import Target, is_loopback_name, parse_url
 from restante.errors import ValidationFailed
-from restante.session import Session
-from restante.storage.tables.accounts import tenant
+from restante.models.accounts import Tenant
 from restante.storage.transaction import Database
 
 MAX_ORIGINS = 50
@@ -105,6 +105,6 @@ def _load_origins(session: Session) -> dict[str, frozenset[bytes]]:
     return {origin: frozenset(ids) for origin, ids in tenants_by_origin.items()}
 
 
-_SELECT_ORIGINS = select(tenant.c.tenant_id, tenant.c.allowed_origins).where(
-    tenant.c.allowed_origins.is_not(None)
+_SELECT_ORIGINS = select(Tenant.tenant_id, Tenant.allowed_origins).where(
+    Tenant.allowed_origins.is_not(None)
 )

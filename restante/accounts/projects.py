@@ -14,8 +14,10 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import bindparam, insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts import caps
 from restante.accounts.names import check_slug
 from restante.accounts.operators import Administrator
@@ -23,15 +25,14 @@ from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound, ValidationFailed
+from restante.ids import Prefix, PublicIdProperty, encode_id, new_id
+from restante.models.accounts import Client, GrantedScope, Tenant
 from restante.permissions.principal import DEFAULT_MAX_HOPS, Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id
 from restante.storage.loading import RowLoader, converted
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import granted_scope, principal, project, tenant
 from restante.storage.transaction import retry_on_duplicate
 
 
@@ -51,18 +52,19 @@ def create_project(
         raise ValidationFailed.at(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
-    caps.PROJECTS.reserve(session, tenant_id, project)
+    caps.PROJECTS.reserve(session, tenant_id, models.accounts.Project.__table__)
     project_id = new_id()
     with retry_on_duplicate():
-        session.insert(
-            project,
-            project_id=project_id,
-            tenant_id=tenant_id,
-            slug=slug,
-            max_hops=DEFAULT_MAX_HOPS,
-            keep_payload_seconds=keep_payload_seconds,
-            backoff=_dump_backoff(session, backoff),
-            created_at=database_now(session),
+        session.execute(
+            insert(models.accounts.Project).values(
+                project_id=project_id,
+                tenant_id=tenant_id,
+                slug=slug,
+                max_hops=DEFAULT_MAX_HOPS,
+                keep_payload_seconds=keep_payload_seconds,
+                backoff=_dump_backoff(session, backoff),
+                created_at=database_now(session),
+            )
         )
     mark_projects_changed(session, tenant_id)
     target = encode_id(Prefix.PROJECT, project_id)
@@ -96,13 +98,21 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     """Make every process reload the tenant's projects. Call it in the transaction of the change."""
     # Not a counter, which would repeat its values after a backup is restored.
     session.execute(
-        update(tenant).filter_by(tenant_id=tenant_id).values(projects_revision=new_id())
+        update(Tenant).filter_by(tenant_id=tenant_id).values(projects_revision=new_id())
     )
 
 
-_PROJECTS = RowLoader(Project, project, backoff=converted(project.c.backoff, _parse_backoff))
-_SELECT_TENANT_PROJECTS = _PROJECTS.select().where(project.c.tenant_id == bindparam("tenant"))
-_SELECT_PROJECT = _PROJECTS.select().where(project.c.project_id == bindparam("project"))
+_PROJECTS = RowLoader(
+    Project,
+    models.accounts.Project.__table__,
+    backoff=converted(models.accounts.Project.backoff, _parse_backoff),
+)
+_SELECT_TENANT_PROJECTS = _PROJECTS.select().where(
+    models.accounts.Project.tenant_id == bindparam("tenant")
+)
+_SELECT_PROJECT = _PROJECTS.select().where(
+    models.accounts.Project.project_id == bindparam("project")
+)
 
 
 def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:
@@ -114,14 +124,14 @@ def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:
 def can_receive(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) -> bool:
     """Return whether the agent is in the tenant, is not removed, and may read or claim in the project."""
     result = session.execute(
-        select(principal.c.principal_id)
-        .join(granted_scope, granted_scope.c.principal_id == principal.c.principal_id)
+        select(Client.principal_id)
+        .join(GrantedScope, GrantedScope.principal_id == Client.principal_id)
         .where(
-            principal.c.principal_id == agent_id,
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == "agent",
-            principal.c.status != "removed",
-            granted_scope.c.scope.in_(list(map_receiving_scopes([slug]))),
+            Client.principal_id == agent_id,
+            Client.tenant_id == tenant_id,
+            Client.kind == "agent",
+            Client.status != "removed",
+            GrantedScope.scope.in_(list(map_receiving_scopes([slug]))),
         )
         .limit(1)
     )
@@ -166,7 +176,7 @@ class ProjectSettings:
     public_id = PublicIdProperty(Prefix.PROJECT)
 
 
-_SETTINGS = RowLoader(ProjectSettings, project)
+_SETTINGS = RowLoader(ProjectSettings, models.accounts.Project.__table__)
 
 
 def add_project(
@@ -194,8 +204,10 @@ def list_projects(
     """Return a page of the tenant's projects, or raise PageTokenInvalid."""
     admin.require(Permission.AGENTS_READ)
     list_key = ("projects", admin.tenant_id.hex())
-    query = _SETTINGS.select().where(project.c.tenant_id == admin.tenant_id)
-    page = fetch_page(session, query, list_key, by=project.c.slug, limit=limit, token=token)
+    query = _SETTINGS.select().where(models.accounts.Project.tenant_id == admin.tenant_id)
+    page = fetch_page(
+        session, query, list_key, by=models.accounts.Project.slug, limit=limit, token=token
+    )
     return page.map(_SETTINGS.build)
 
 
@@ -224,7 +236,7 @@ def change_project(
     if not changed:
         return settings
     session.execute(
-        update(project)
+        update(models.accounts.Project)
         .filter_by(project_id=settings.id)
         .values({name: _column_value(session, name, value) for name, value in changed.items()})
     )
@@ -289,5 +301,7 @@ def _find_settings(
 ) -> ProjectSettings:
     if not SLUG.fullmatch(slug):  # No project can have this slug.
         raise NotFound
-    query = _SETTINGS.select().where(project.c.tenant_id == admin.tenant_id, project.c.slug == slug)
+    query = _SETTINGS.select().where(
+        models.accounts.Project.tenant_id == admin.tenant_id, models.accounts.Project.slug == slug
+    )
     return _SETTINGS.one(session, query.with_for_update() if locked else query)

@@ -8,17 +8,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.caps import lock_tenant_row
 from restante.accounts.operators import Operator
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission, require
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import tenant
 from restante.storage.tenant_status import TenantStatus
 
 
@@ -68,7 +68,7 @@ def lock_tenant(session: Session, id_or_name: str, *, even_if_deleting: bool = F
 def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> None:
     """Change the status of a locked tenant."""
     session.execute(
-        update(tenant)
+        update(models.accounts.Tenant)
         .filter_by(tenant_id=tenant_id)
         .values(status=status.value, status_changed_at=database_now(session))
     )

@@ -11,8 +11,10 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import ColumnElement, func, select, update
+from sqlalchemy import ColumnElement, func, insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.origins import check_origins
@@ -21,14 +23,13 @@ from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound, TenantSuspended, ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id, new_id, not_self_test
+from restante.models.accounts import Client, Project
 from restante.permissions.protocols import AgentProtocol, parse_protocols, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
-from restante.storage.loading import RowLoader, as_public_id, converted
+from restante.storage.loading import RowLoader, as_public_id, change_rows, converted
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import retry_on_duplicate
 
@@ -43,7 +44,7 @@ class Tenant:
     status: TenantStatus = TenantStatus.ACTIVE
 
 
-_TENANTS = RowLoader(Tenant, tenant)
+_TENANTS = RowLoader(Tenant, models.accounts.Tenant.__table__)
 
 
 def create_tenant(
@@ -57,12 +58,13 @@ def create_tenant(
         )
     created = Tenant(new_id(), name, require_signatures)
     with retry_on_duplicate():
-        session.insert(
-            tenant,
-            tenant_id=created.id,
-            name=name,
-            require_signatures=require_signatures,
-            created_at=database_now(session),
+        session.execute(
+            insert(models.accounts.Tenant).values(
+                tenant_id=created.id,
+                name=name,
+                require_signatures=require_signatures,
+                created_at=database_now(session),
+            )
         )
     # The platform's log outlives the tenant, so it has only the id and never the name.
     target = encode_id(Prefix.TENANT, created.id)
@@ -91,7 +93,11 @@ def find_tenant(session: Session, text: str, *, even_if_deleting: bool = False) 
 def lookup_tenant(session: Session, text: str) -> Tenant | None:
     """Return the tenant with this public id or name, or None."""
     tenant_id = decode_id(Prefix.TENANT, text)
-    condition = tenant.c.tenant_id == tenant_id if tenant_id else tenant.c.name == text
+    condition = (
+        models.accounts.Tenant.tenant_id == tenant_id
+        if tenant_id
+        else models.accounts.Tenant.name == text
+    )
     found = _TENANTS.first(session, _TENANTS.select().where(condition))
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     return found if found and (tenant_id or found.name == text) else None
@@ -106,32 +112,35 @@ def require_active_tenant(session: Session, tenant_id: bytes, caller_id: str) ->
 def load_tenant_names(session: Session, public_ids: Iterable[str | None]) -> dict[str, str]:
     """Return the names of the existing tenants among these ids, by public id."""
     ids = {raw for text in public_ids if text and (raw := decode_id(Prefix.TENANT, text))}
-    query = select(tenant.c.tenant_id, tenant.c.name).where(tenant.c.tenant_id.in_(ids))
+    query = select(models.accounts.Tenant.tenant_id, models.accounts.Tenant.name).where(
+        models.accounts.Tenant.tenant_id.in_(ids)
+    )
     rows = session.execute(query)
     return {encode_id(Prefix.TENANT, row.tenant_id): row.name for row in rows}
 
 
 def load_protocols(session: Session, tenant_id: bytes) -> tuple[AgentProtocol, ...]:
     """Return the agent protocols that the tenant has turned on."""
-    query = select(tenant.c.protocols).filter_by(tenant_id=tenant_id)
+    query = select(models.accounts.Tenant.protocols).filter_by(tenant_id=tenant_id)
     return select_protocols(session.execute(query).scalar_one().split())
 
 
 def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     """Return whether the tenant's agents must sign requests that change data."""
-    query = select(tenant.c.require_signatures).filter_by(tenant_id=tenant_id)
+    query = select(models.accounts.Tenant.require_signatures).filter_by(tenant_id=tenant_id)
     return bool(session.execute(query).scalar_one())
 
 
 def dismiss_checklist(session: Session, admin: Administrator) -> None:
     """Hide the console's first-run checklist for good. Dismissing it again changes nothing."""
     admin.require(Permission.SETTINGS_WRITE)
-    result = session.execute(
-        update(tenant)
+    result = change_rows(
+        session,
+        update(models.accounts.Tenant)
         .filter_by(tenant_id=admin.tenant_id, checklist_dismissed_at=None)
-        .values(checklist_dismissed_at=database_now(session))
+        .values(checklist_dismissed_at=database_now(session)),
     )
-    if result.rowcount:
+    if result:
         target, reason = encode_id(Prefix.TENANT, admin.tenant_id), "checklist dismissed"
         admin.record(session, Action.TENANT_UPDATE, target, reason=reason)
 
@@ -151,18 +160,16 @@ class TenantSummary:
 
 
 def _count_clients(kind: str) -> ColumnElement[int]:
-    clients = select(func.count()).where(principal.c.tenant_id == tenant.c.tenant_id)
-    return clients.where(
-        principal.c.kind == kind, principal.c.status != "removed"
-    ).scalar_subquery()
+    clients = select(func.count()).where(Client.tenant_id == models.accounts.Tenant.tenant_id)
+    return clients.where(Client.kind == kind, Client.status != "removed").scalar_subquery()
 
 
 _SUMMARIES = RowLoader(
     TenantSummary,
-    tenant,
-    tenant_id=as_public_id(tenant.c.tenant_id, Prefix.TENANT),
+    models.accounts.Tenant.__table__,
+    tenant_id=as_public_id(models.accounts.Tenant.tenant_id, Prefix.TENANT),
     projects=select(func.count())
-    .where(project.c.tenant_id == tenant.c.tenant_id)
+    .where(Project.tenant_id == models.accounts.Tenant.tenant_id)
     .scalar_subquery(),
     agents=_count_clients("agent"),
     services=_count_clients("service"),
@@ -186,8 +193,10 @@ def load_tenant_page(
     session: Session, *, limit: int, token: str | None = None
 ) -> Page[TenantSummary]:
     """Return a page like `list_tenants`, without a permission check, for direct database access."""
-    query = _SUMMARIES.select().where(not_self_test(tenant.c.tenant_id))
-    page = fetch_page(session, query, ("tenants",), by=tenant.c.name, limit=limit, token=token)
+    query = _SUMMARIES.select().where(not_self_test(models.accounts.Tenant.tenant_id))
+    page = fetch_page(
+        session, query, ("tenants",), by=models.accounts.Tenant.name, limit=limit, token=token
+    )
     return page.map(_SUMMARIES.build)
 
 
@@ -241,7 +250,9 @@ class TenantSettings:
 
 
 _SETTINGS = RowLoader(
-    TenantSettings, tenant, protocols=converted(tenant.c.protocols, parse_protocols)
+    TenantSettings,
+    models.accounts.Tenant.__table__,
+    protocols=converted(models.accounts.Tenant.protocols, parse_protocols),
 )
 
 
@@ -249,7 +260,7 @@ def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ..
     """Return the payload paths to hide from the caller. Services and tenant admins see everything."""
     if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
         return ()
-    query = select(tenant.c.redacted_paths).filter_by(tenant_id=admin.tenant_id)
+    query = select(models.accounts.Tenant.redacted_paths).filter_by(tenant_id=admin.tenant_id)
     return tuple(orjson.loads(session.scalar(query) or "[]"))
 
 
@@ -258,7 +269,7 @@ def read_settings(
 ) -> TenantSettings:
     """Return the settings of the caller's tenant. `locked` locks the row for an update."""
     admin.require(Permission.SETTINGS_WRITE)
-    query = _SETTINGS.select().where(tenant.c.tenant_id == admin.tenant_id)
+    query = _SETTINGS.select().where(models.accounts.Tenant.tenant_id == admin.tenant_id)
     return _SETTINGS.one(session, query.with_for_update() if locked else query)
 
 
@@ -287,7 +298,11 @@ def change_settings(
         row[name] = orjson.dumps(items).decode() if items else None
     if "protocols" in row:
         row["protocols"] = " ".join(after.protocols)
-    session.execute(update(tenant).where(tenant.c.tenant_id == admin.tenant_id).values(row))
+    session.execute(
+        update(models.accounts.Tenant)
+        .where(models.accounts.Tenant.tenant_id == admin.tenant_id)
+        .values(row)
+    )
     serialized = after.to_dict()
     reason = ", ".join(f"{name} {orjson.dumps(serialized[name]).decode()}" for name in changed)
     admin.record(session, Action.TENANT_UPDATE, serialized["tenant_id"], reason=reason)

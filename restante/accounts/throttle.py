@@ -12,20 +12,20 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
+from restante.models.accounts import Client
 from restante.notifications.tailer import notify_if_claimable
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.accounts import principal
 from restante.storage.tenant_status import not_suspended
 
 HOUR = timedelta(hours=1)
 THROTTLE_COLUMNS = (
-    principal.c.max_claims_per_hour,
-    principal.c.claims_in_hour,
-    principal.c.claim_hour_ends_at,
+    Client.max_claims_per_hour,
+    Client.claims_in_hour,
+    Client.claim_hour_ends_at,
 )
 """The columns of a `Throttle`, in order."""
 NO_CLAIMS = {"claims_in_hour": 0, "claim_hour_ends_at": None}
@@ -81,9 +81,9 @@ def end_hours(session: Session, *, limit: int) -> int:
     """
     now = database_now(session)
     due = session.execute(
-        select(principal.c.principal_id, principal.c.tenant_id)
-        .where(principal.c.claim_hour_ends_at <= now, not_suspended(principal))
-        .order_by(principal.c.claim_hour_ends_at)
+        select(Client.principal_id, Client.tenant_id)
+        .where(Client.claim_hour_ends_at <= now, not_suspended(Client))
+        .order_by(Client.claim_hour_ends_at)
         .limit(limit)
     )
     tenant_ids = {row.principal_id: row.tenant_id for row in due}
@@ -102,13 +102,13 @@ def notify_agent(session: Session, tenant_id: bytes, agent_id: bytes) -> None:
     notify_if_claimable(session, [(agent_id, project.id) for project in projects])
 
 
-_IS_AGENT = principal.c.principal_id == bindparam("agent")
+_IS_AGENT = Client.principal_id == bindparam("agent")
 # One statement per agent. With several, the database may scan a small table and lock other rows.
 _LOCK = CompiledStatement(
-    select(principal.c.principal_id, *THROTTLE_COLUMNS).where(_IS_AGENT).with_for_update()
+    select(Client.principal_id, *THROTTLE_COLUMNS).where(_IS_AGENT).with_for_update()
 )
 _SAVE = CompiledStatement(
-    update(principal)
+    update(Client)
     .where(_IS_AGENT)
     .values(claims_in_hour=bindparam("claimed"), claim_hour_ends_at=bindparam("end"))
 )

@@ -16,14 +16,15 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import RowMapping, bindparam, insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.context import context
-from restante.session import Session
+from restante.ids import Prefix, encode_id, is_self_test, new_id
+from restante.models.audit import AuditChain
 from restante.storage import transaction
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
-from restante.storage.tables.audit import audit_chain, audit_entry
 
 PLATFORM_CHAIN_ID = bytes(16)
 """The id of the chain for entries that belong to no tenant."""
@@ -136,13 +137,15 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
     if _was_deleted(session, chain_id):
         return None
     with transaction.retry_on_duplicate():
-        session.insert(audit_chain, chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
+        session.execute(
+            insert(AuditChain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
+        )
     return 0, GENESIS_HASH
 
 
 def _was_deleted(session: Session, tenant_id: bytes) -> bool:
     """Return whether the platform's log records the deletion of this tenant."""
-    query = select(audit_entry.c.number).filter_by(
+    query = select(models.audit.AuditEntry.number).filter_by(
         chain_id=PLATFORM_CHAIN_ID,
         target=encode_id(Prefix.TENANT, tenant_id),
         action=Action.TENANT_DELETE.value,
@@ -180,11 +183,13 @@ def _to_json_value(value: Any) -> Any:
 
 
 _HASHED_COLUMNS = tuple(
-    column.name for column in audit_entry.columns if column.name != "entry_hash"
+    column.name
+    for column in models.audit.AuditEntry.__table__.columns
+    if column.name != "entry_hash"
 )
-_IS_CHAIN = audit_chain.c.chain_id == bindparam("chain")
+_IS_CHAIN = AuditChain.chain_id == bindparam("chain")
 _LOCK_CHAIN = (
-    select(audit_chain.c.last_number, audit_chain.c.last_hash).where(_IS_CHAIN).with_for_update()
+    select(AuditChain.last_number, AuditChain.last_hash).where(_IS_CHAIN).with_for_update()
 )
-_UPDATE_CHAIN = update(audit_chain).where(_IS_CHAIN)
-_APPEND = insert(audit_entry)
+_UPDATE_CHAIN = update(AuditChain).where(_IS_CHAIN)
+_APPEND = insert(models.audit.AuditEntry)

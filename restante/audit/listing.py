@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import and_, false, select
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.audit import AuditEntry
 from restante.storage.loading import RowLoader, as_public_id, fetch_one
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.audit import audit_entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class StoredEntry:
 
 
 _ENTRIES = RowLoader(
-    StoredEntry, audit_entry, entry_id=as_public_id(audit_entry.c.entry_id, Prefix.AUDIT)
+    StoredEntry, AuditEntry.__table__, entry_id=as_public_id(AuditEntry.entry_id, Prefix.AUDIT)
 )
 
 
@@ -80,37 +80,39 @@ def list_entries(
     chain_id = tenant_id or PLATFORM_CHAIN_ID
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
     list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    query = _ENTRIES.select().where(audit_entry.c.chain_id == chain_id)
+    query = _ENTRIES.select().where(AuditEntry.chain_id == chain_id)
     for column, value in (
-        (audit_entry.c.action, action and str(action)),
-        (audit_entry.c.actor_id, actor),
-        (audit_entry.c.target, target),
+        (AuditEntry.action, action and str(action)),
+        (AuditEntry.actor_id, actor),
+        (AuditEntry.target, target),
     ):
         if value is not None:
             query = query.where(column == value)
     if since is not None:
         first = _first_number_since(session, chain_id, since)
-        query = query.where(false() if first is None else audit_entry.c.number >= first)
+        query = query.where(false() if first is None else AuditEntry.number >= first)
     if until is not None:
         end = _first_number_since(session, chain_id, until)
-        query = query if end is None else query.where(audit_entry.c.number < end)
+        query = query if end is None else query.where(AuditEntry.number < end)
     page = fetch_page(
-        session, query, list_key, by=audit_entry.c.number, limit=limit, token=token, descending=True
+        session, query, list_key, by=AuditEntry.number, limit=limit, token=token, descending=True
     )
     return page.map(_ENTRIES.build)
 
 
 def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> ChainedEntry:
     """Return one of a tenant's entries, or raise NotFound. The caller must check permissions."""
-    query = _ENTRIES.select(*audit_entry.c["chain_id", "number", "previous_hash", "entry_hash"])
+    query = _ENTRIES.select(
+        AuditEntry.chain_id, AuditEntry.number, AuditEntry.previous_hash, AuditEntry.entry_hash
+    )
     raw, chain_id = decode_id(Prefix.AUDIT, public_id), tenant_id or PLATFORM_CHAIN_ID
-    is_entry = and_(audit_entry.c.entry_id == raw, audit_entry.c.chain_id == chain_id)
+    is_entry = and_(AuditEntry.entry_id == raw, AuditEntry.chain_id == chain_id)
     row = fetch_one(session, query.where(is_entry))
     intact = entry_hash(row._asdict() | {"entry_id": raw}) == row.entry_hash
     neighbors = session.execute(
-        select(audit_entry.c.number, audit_entry.c.entry_id).where(
-            audit_entry.c.chain_id == row.chain_id,
-            audit_entry.c.number.in_((row.number - 1, row.number + 1)),
+        select(AuditEntry.number, AuditEntry.entry_id).where(
+            AuditEntry.chain_id == row.chain_id,
+            AuditEntry.number.in_((row.number - 1, row.number + 1)),
         )
     ).all()
     ids = {
@@ -131,9 +133,9 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
 def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int | None:
     """Return the number of the first entry at or after `at`, or None."""
     query = (
-        select(audit_entry.c.number)
-        .where(audit_entry.c.chain_id == chain_id, audit_entry.c.at >= at)
-        .order_by(audit_entry.c.at, audit_entry.c.number)
+        select(AuditEntry.number)
+        .where(AuditEntry.chain_id == chain_id, AuditEntry.at >= at)
+        .order_by(AuditEntry.at, AuditEntry.number)
         .limit(1)
     )
     return session.scalar(query)

@@ -5,15 +5,24 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Exists, RowMapping, exists, func, literal, or_, select
+from sqlalchemy import (
+    Exists,
+    RowMapping,
+    SQLColumnExpression,
+    exists,
+    func,
+    literal,
+    or_,
+    select,
+)
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id, not_self_test
-from restante.storage.tables.accounts import principal, project, tenant
-from restante.storage.tables.audit import audit_chain, audit_entry
+from restante.ids import Prefix, encode_id, not_self_test
+from restante.models.accounts import Client, Project, Tenant
+from restante.models.audit import AuditChain, AuditEntry
+from restante.models.types import Id
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
-from restante.storage.types import Id
 
 BATCH_SIZE = 500
 
@@ -91,7 +100,7 @@ def _is_deleted(session: Session, chain_id: bytes) -> bool:
     status = load_tenant_status(session, chain_id)
     if status is not None:
         return status is TenantStatus.DELETING
-    has_entries = select(literal(1)).where(audit_entry.c.chain_id == chain_id).exists()
+    has_entries = select(literal(1)).where(AuditEntry.chain_id == chain_id).exists()
     return not session.scalar(select(has_entries | _has_chain(literal(chain_id, Id))))
 
 
@@ -107,9 +116,9 @@ def _verify_batch(
             chain_id, in_chain=True, chains=progress.chains + 1, entries=progress.entries
         )
     query = (
-        select(audit_entry)
-        .where(audit_entry.c.chain_id == progress.chain_id, audit_entry.c.number > progress.number)
-        .order_by(audit_entry.c.number)
+        select(AuditEntry.__table__)
+        .where(AuditEntry.chain_id == progress.chain_id, AuditEntry.number > progress.number)
+        .order_by(AuditEntry.number)
         .limit(batch)
     )
     rows = session.execute(query).mappings().all()
@@ -142,12 +151,12 @@ def _check_entry(row: RowMapping, progress: VerificationProgress) -> ChainBreak 
 def _check_chain_end(session: Session, progress: VerificationProgress) -> VerificationProgress:
     """Lock the chain's row and compare its recorded end with the last verified entry."""
     end = session.execute(
-        select(audit_chain.c.last_number, audit_chain.c.last_hash)
+        select(AuditChain.last_number, AuditChain.last_hash)
         .filter_by(chain_id=progress.chain_id)
         .with_for_update()
     ).one_or_none()
     newest = session.scalar(
-        select(func.max(audit_entry.c.number)).filter_by(chain_id=progress.chain_id)
+        select(func.max(AuditEntry.number)).filter_by(chain_id=progress.chain_id)
     )
     last = 0 if end is None else end.last_number
     if progress.number < (newest or 0) <= last:
@@ -170,27 +179,27 @@ def _find_missing_chain(session: Session) -> ChainBreak | None:
     has a project or a client.
     """
     has_contents = (
-        exists().where(table.c.tenant_id == tenant.c.tenant_id).correlate(tenant)
-        for table in (project, principal)
+        exists().where(table.c.tenant_id == Tenant.tenant_id).correlate(Tenant)
+        for table in (Project.__table__, Client.__table__)
     )
-    tenants = select(tenant.c.tenant_id).where(not_self_test(tenant.c.tenant_id))
+    tenants = select(Tenant.tenant_id).where(not_self_test(Tenant.tenant_id))
     missing_own_chain = tenants.where(
-        or_(*has_contents), ~_has_chain(tenant.c.tenant_id).correlate(tenant)
+        or_(*has_contents), ~_has_chain(Tenant.tenant_id).correlate(Tenant)
     )
     missing_platform_chain = tenants.where(~_has_chain(literal(PLATFORM_CHAIN_ID, Id)))
     if session.scalar(missing_platform_chain.limit(1)) is not None:
         return ChainBreak(PLATFORM_CHAIN_ID, 1, "the whole audit log is missing")
-    lost = session.scalar(missing_own_chain.order_by(tenant.c.tenant_id).limit(1))
+    lost = session.scalar(missing_own_chain.order_by(Tenant.tenant_id).limit(1))
     return None if lost is None else ChainBreak(lost, 1, "the whole audit log is missing")
 
 
-def _has_chain(chain_id: ColumnElement[bytes]) -> Exists:
-    return select(literal(1)).where(audit_chain.c.chain_id == chain_id).exists()
+def _has_chain(chain_id: SQLColumnExpression[bytes]) -> Exists:
+    return select(literal(1)).where(AuditChain.chain_id == chain_id).exists()
 
 
 def _next_chain(session: Session, after: bytes) -> bytes | None:
     """Return the next chain id that has a chain row or an entry, or None."""
-    ids: tuple[Column[Any], ...] = (audit_chain.c.chain_id, audit_entry.c.chain_id)
+    ids: tuple[SQLColumnExpression[Any], ...] = (AuditChain.chain_id, AuditEntry.chain_id)
     found = [
         session.scalar(select(column).where(column > after).order_by(column).limit(1))
         for column in ids

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.grants import load_grants_by_principal
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.permissions.token_scopes import GRANTED, resolve_login_scopes
-from restante.session import Session
 
 
 def find_claimable_projects(

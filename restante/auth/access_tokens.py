@@ -20,10 +20,10 @@ from joserfc.jwk import OKPKey
 
 from restante.auth.audiences import Audience
 from restante.errors import Unauthenticated
+from restante.ids import Prefix, decode_id, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, parse_scopes
 from restante.permissions.token_scopes import GRANTED
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.tokens import decode_base64url
 
 

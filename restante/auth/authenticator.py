@@ -20,7 +20,9 @@ from math import inf
 
 from joserfc.jwk import OKPKey
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
 from restante.auth import access_tokens, token_state
@@ -32,15 +34,13 @@ from restante.auth.signatures.jwk import VerifyingKey
 from restante.auth.signatures.signing_keys import SigningKeys, nonces_recorded_since
 from restante.cache import LRUCache
 from restante.errors import TenantSuspended, Unauthenticated
+from restante.ids import Prefix, decode_id
+from restante.models.types import not_null
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import parse_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.permissions.token_scopes import expand_grants
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import project
 from restante.storage.transaction import Database, after_commit
-from restante.storage.types import not_null
 from restante.tokens import hash_secret
 
 MAX_CACHED = 20_000
@@ -386,8 +386,10 @@ def reauthorize_streams(
     ids: defaultdict[tuple[bytes, str], list[bytes]] = defaultdict(list)
     if project_keys:
         tenants, slugs = (sorted(set(column)) for column in zip(*project_keys, strict=True))
-        query = _PROJECTS if "*" in slugs else _PROJECTS.where(project.c.slug.in_(slugs))
-        for row in session.execute(query.where(project.c.tenant_id.in_(tenants))):
+        query = (
+            _PROJECTS if "*" in slugs else _PROJECTS.where(models.accounts.Project.slug.in_(slugs))
+        )
+        for row in session.execute(query.where(models.accounts.Project.tenant_id.in_(tenants))):
             for slug in (row.slug, "*"):
                 ids[row.tenant_id, slug].append(row.project_id)
     return {
@@ -396,4 +398,8 @@ def reauthorize_streams(
     }
 
 
-_PROJECTS = select(project.c.tenant_id, project.c.slug, project.c.project_id)
+_PROJECTS = select(
+    models.accounts.Project.tenant_id,
+    models.accounts.Project.slug,
+    models.accounts.Project.project_id,
+)

@@ -13,8 +13,10 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Select, or_, select, update
+from sqlalchemy import insert, or_, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import CLIENT_SECRET, add_client_secret
 from restante.accounts.grants import get_grants
@@ -29,16 +31,15 @@ from restante.auth.signatures.jwk import (
     validate_public_key,
 )
 from restante.errors import TooManyKeys, ValidationFailed
+from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
+from restante.models.auth import Login
+from restante.models.types import AnySelect
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.token_scopes import GRANTED
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, count_rows, fetch_one
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import credential
-from restante.storage.tables.auth import refresh_family
 
 _MAX_KID_LENGTH = 128
 
@@ -53,13 +54,14 @@ def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]
     """
     stored = normalize_public_key(jwk)
     credential_id = new_id()
-    session.insert(
-        credential,
-        credential_id=credential_id,
-        principal_id=principal_id,
-        kind=PUBLIC_JWK,
-        public_jwk=json.dumps(stored),
-        created_at=database_now(session),
+    session.execute(
+        insert(models.auth.Credential).values(
+            credential_id=credential_id,
+            principal_id=principal_id,
+            kind=PUBLIC_JWK,
+            public_jwk=json.dumps(stored),
+            created_at=database_now(session),
+        )
     )
     return credential_id
 
@@ -135,7 +137,7 @@ def list_credentials(
     list_key = ("credentials", admin.tenant_id.hex(), client.public_id)
     query = _select_live(session, client.id)
     page = fetch_page(
-        session, query, list_key, by=credential.c.credential_id, limit=limit, token=token
+        session, query, list_key, by=models.auth.Credential.credential_id, limit=limit, token=token
     )
     return page.map(_CREDENTIALS.build)
 
@@ -144,9 +146,9 @@ def load_usable_credentials(
     session: Session, agent_ids: Collection[bytes]
 ) -> dict[bytes, list[Credential]]:
     """Return each agent's live credentials, except for logins that their device has lost."""
-    query = _select_live(session, *agent_ids).where(refresh_family.c.lost_at.is_(None))
+    query = _select_live(session, *agent_ids).where(Login.lost_at.is_(None))
     found: dict[bytes, list[Credential]] = {agent_id: [] for agent_id in agent_ids}
-    for row in session.execute(query.add_columns(credential.c.principal_id)):
+    for row in session.execute(query.add_columns(models.auth.Credential.principal_id)):
         found[row.principal_id].append(_CREDENTIALS.build(row))
     return found
 
@@ -173,7 +175,7 @@ def add_secret(
         TooManyKeys: The client already has `MAX_SECRETS` live secrets.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = _select_live(session, client.id).where(credential.c.kind == CLIENT_SECRET)
+    live = _select_live(session, client.id).where(models.auth.Credential.kind == CLIENT_SECRET)
     if count_rows(session, live) >= MAX_SECRETS:
         raise _limit_error(client, MAX_SECRETS, "client secrets")
     raw_id = new_id()
@@ -203,9 +205,11 @@ def revoke_old_secrets(
     """Revoke all client secrets but the `keep` newest, and return their public ids."""
     admin.require(Permission.CREDENTIALS_WRITE)
     client = lock_live_client(session, admin.tenant_id, kind, public_id)
-    query = _select_live(session, client.id).where(credential.c.kind == CLIENT_SECRET)
+    query = _select_live(session, client.id).where(models.auth.Credential.kind == CLIENT_SECRET)
     # Ids come from the clocks of different hosts, but `created_at` comes from the database.
-    query = query.order_by(credential.c.created_at.desc(), credential.c.credential_id.desc())
+    query = query.order_by(
+        models.auth.Credential.created_at.desc(), models.auth.Credential.credential_id.desc()
+    )
     revoked = [old.public_id for old in _CREDENTIALS.all(session, query)[keep:]]
     for credential_id in revoked:
         revoke_credential(session, admin, kind, public_id, credential_id)
@@ -231,7 +235,7 @@ def add_key(
         ValidationFailed: The key is weak, a published test key or already registered.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = _select_live(session, client.id).where(credential.c.kind == PUBLIC_JWK)
+    live = _select_live(session, client.id).where(models.auth.Credential.kind == PUBLIC_JWK)
     keys = _CREDENTIALS.all(session, live)
     by_thumbprint = {thumbprint(key.public_jwk or {}): key for key in keys}
     duplicate = by_thumbprint.get(thumbprint(normalize_public_key(public_jwk)))
@@ -278,15 +282,20 @@ def revoke_credential(
     admin.require(Permission.CREDENTIALS_REVOKE)
     client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
     raw_id = decode_id(Prefix.KEY, credential_id)
-    conditions = (credential.c.credential_id == raw_id, credential.c.principal_id == client.id)
-    query = select(credential.c.kind, credential.c.revoked_at).where(*conditions)
+    conditions = (
+        models.auth.Credential.credential_id == raw_id,
+        models.auth.Credential.principal_id == client.id,
+    )
+    query = select(models.auth.Credential.kind, models.auth.Credential.revoked_at).where(
+        *conditions
+    )
     row = fetch_one(session, query.with_for_update())  # A refresh also locks this row first.
     set_lost_at(session, raw_id, None)
     if row.revoked_at is not None:
         revoked_at: datetime = row.revoked_at
         return revoked_at
     now = database_now(session)
-    session.execute(update(credential).where(*conditions).values(revoked_at=now))
+    session.execute(update(models.auth.Credential).where(*conditions).values(revoked_at=now))
     reason = f"{row.kind} {credential_id}"
     admin.record(session, Action.CREDENTIAL_REVOKE, client.public_id, reason=reason)
     return now
@@ -319,28 +328,29 @@ def _audit_and_load(
     return _CREDENTIALS.one(session, _select_by_id(client, raw_id))
 
 
-_EXPIRES_AT = refresh_family.c.expires_at
+_EXPIRES_AT = Login.expires_at
 _CREDENTIALS = RowLoader(
     Credential,
-    credential,
-    host=refresh_family.c.host,
+    models.auth.Credential.__table__,
+    host=Login.host,
     expires_at=_EXPIRES_AT,
-    scopes=refresh_family.c.scopes,
+    scopes=Login.scopes,
 )
 _SELECT = _CREDENTIALS.select().outerjoin(
-    refresh_family, refresh_family.c.family_id == credential.c.credential_id
+    Login, Login.family_id == models.auth.Credential.credential_id
 )
 
 
-def _select_by_id(client: Client, raw_id: bytes | None) -> Select[Any]:
+def _select_by_id(client: Client, raw_id: bytes | None) -> AnySelect:
     return _SELECT.where(
-        credential.c.principal_id == client.id, credential.c.credential_id == raw_id
+        models.auth.Credential.principal_id == client.id,
+        models.auth.Credential.credential_id == raw_id,
     )
 
 
-def _select_live(session: Session, *client_ids: bytes) -> Select[Any]:
+def _select_live(session: Session, *client_ids: bytes) -> AnySelect:
     return _SELECT.where(
-        credential.c.principal_id.in_(client_ids),
-        credential.c.revoked_at.is_(None),
+        models.auth.Credential.principal_id.in_(client_ids),
+        models.auth.Credential.revoked_at.is_(None),
         or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
     )

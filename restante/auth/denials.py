@@ -13,6 +13,7 @@ import logging
 from dataclasses import dataclass
 
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import parse_client_id
 from restante.accounts.names import find_client_tenant_id
@@ -23,7 +24,6 @@ from restante.auth.rate_limits import limit_attempts
 from restante.cache import LRUCache
 from restante.egress.addresses import get_network
 from restante.errors import RestanteError
-from restante.session import Session
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.identity")

@@ -6,17 +6,17 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from sqlalchemy import or_, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
 from restante.auth.audiences import Audience
+from restante.ids import Prefix, PublicIdProperty
+from restante.models.accounts import Client
+from restante.models.auth import Credential, Login
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty
 from restante.storage.loading import RowLoader, as_public_id
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import refresh_family
 
 LOGIN_WARNING = timedelta(days=7)
 
@@ -42,9 +42,9 @@ class EndingLogin:
 
 _LOGINS = RowLoader(
     EndingLogin,
-    refresh_family,
-    agent_id=as_public_id(refresh_family.c.principal_id, Prefix.AGENT),
-    agent_name=principal.c.name,
+    Login.__table__,
+    agent_id=as_public_id(Login.principal_id, Prefix.AGENT),
+    agent_name=Client.name,
 )
 
 
@@ -60,7 +60,7 @@ def list_ending_logins(
     abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
     """
     administrator.require(Permission.EVENTS_READ)
-    now, login, newer = database_now(session), refresh_family.c, refresh_family.alias("newer").c
+    now, login, newer = database_now(session), Login, Login.__table__.alias("newer").c
     soon = now + LOGIN_WARNING
     replacement = select(newer.family_id).where(
         newer.principal_id == login.principal_id,
@@ -70,14 +70,14 @@ def list_ending_logins(
     )
     query = (
         _LOGINS.select()
-        .join(credential, credential.c.credential_id == login.family_id)
-        .join(principal, principal.c.principal_id == login.principal_id)
+        .join(Credential, Credential.credential_id == login.family_id)
+        .join(Client, Client.principal_id == login.principal_id)
         .where(
             login.tenant_id == administrator.tenant_id,
             login.lost_at.is_not(None)
-            | ((login.expires_at <= soon) & credential.c.revoked_at.is_(None)),
+            | ((login.expires_at <= soon) & Credential.revoked_at.is_(None)),
             or_(login.audience == Audience.API.value, login.refreshed_at > now - LOGIN_WARNING),
-            principal.c.status == ClientStatus.ACTIVE.value,
+            Client.status == ClientStatus.ACTIVE.value,
             replacement.limit(1).scalar_subquery().is_(None),
         )
         .order_by(login.expires_at.desc())

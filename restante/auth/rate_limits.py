@@ -16,13 +16,14 @@ from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 
 from cachetools import LRUCache
-from sqlalchemy import bindparam, case, delete, select, update
+from sqlalchemy import bindparam, case, delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.egress.addresses import get_network
 from restante.errors import RateLimited
-from restante.session import Session
+from restante.models.auth import FailedAttempt
 from restante.storage.clock import clock_offset, database_now, utc_now
-from restante.storage.tables.accounts import failed_attempt
+from restante.storage.loading import change_rows
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
 
@@ -105,35 +106,38 @@ def count_failure(session: Session, subjects: Iterable[str]) -> None:
 
 
 def _increment_counter(session: Session, subject_hash: bytes, now: datetime) -> bool:
-    in_window = failed_attempt.c.window_started_at > now - WINDOW
-    result = session.execute(
-        update(failed_attempt)
+    in_window = FailedAttempt.window_started_at > now - WINDOW
+    result = change_rows(
+        session,
+        update(FailedAttempt)
         .filter_by(subject_hash=subject_hash)
         # The order matters: in MySQL, a later assignment sees the result of an earlier one.
         .ordered_values(
-            (failed_attempt.c.failures, case((in_window, failed_attempt.c.failures + 1), else_=1)),
+            (FailedAttempt.failures, case((in_window, FailedAttempt.failures + 1), else_=1)),
             (
-                failed_attempt.c.window_started_at,
-                case((in_window, failed_attempt.c.window_started_at), else_=now),
+                FailedAttempt.window_started_at,
+                case((in_window, FailedAttempt.window_started_at), else_=now),
             ),
-        )
+        ),
     )
-    return bool(result.rowcount)
+    return bool(result)
 
 
 def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> None:
-    session.execute(
-        delete(failed_attempt).where(failed_attempt.c.window_started_at <= now - WINDOW)
-    )
+    session.execute(delete(FailedAttempt).where(FailedAttempt.window_started_at <= now - WINDOW))
     with retry_on_duplicate():
-        session.insert(failed_attempt, subject_hash=subject_hash, failures=1, window_started_at=now)
+        session.execute(
+            insert(FailedAttempt).values(
+                subject_hash=subject_hash, failures=1, window_started_at=now
+            )
+        )
 
 
 _OVER_LIMIT = (
-    select(failed_attempt.c.window_started_at, utc_now().label("now"))
+    select(FailedAttempt.window_started_at, utc_now().label("now"))
     .where(
-        failed_attempt.c.subject_hash.in_(bindparam("subjects", expanding=True)),
-        failed_attempt.c.failures >= bindparam("limit"),
+        FailedAttempt.subject_hash.in_(bindparam("subjects", expanding=True)),
+        FailedAttempt.failures >= bindparam("limit"),
     )
-    .order_by(failed_attempt.c.window_started_at.desc())
+    .order_by(FailedAttempt.window_started_at.desc())
 )

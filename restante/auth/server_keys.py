@@ -18,8 +18,20 @@ from enum import StrEnum
 from typing import Any
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import ColumnElement, Row, bindparam, delete, or_, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Row,
+    SQLColumnExpression,
+    bindparam,
+    delete,
+    insert,
+    or_,
+    select,
+    update,
+)
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditContext
@@ -28,13 +40,11 @@ from restante.auth.audiences import Audience
 from restante.context import KeySchedule
 from restante.crypto import Encryptor
 from restante.errors import NotFound
+from restante.ids import new_id
+from restante.models.database import DatabaseEpoch
 from restante.permissions.scopes import Scope
-from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.ids import new_id
 from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import server_key
-from restante.storage.tables.stats import incarnation
 
 PUBLICATION_DELAY = timedelta(seconds=330)
 """How long a key is published before it signs: the key set's 300 s cache lifetime plus a margin."""
@@ -108,14 +118,15 @@ class ServerKeys:
         kid = key.thumbprint()
         common = {"kid": kid, "alg": ALGORITHM, "use": "sig"}
         private = json.dumps({**key.as_dict(private=True), **common}).encode()
-        session.insert(
-            server_key,
-            kid=kid,
-            purpose=self.purpose.value,
-            algorithm=ALGORITHM,
-            public_jwk=json.dumps({**key.as_dict(private=False), **common}),
-            private_encrypted=self._encryptor.encrypt(private, kid),
-            created_at=now,
+        session.execute(
+            insert(models.auth.ServerKey).values(
+                kid=kid,
+                purpose=self.purpose.value,
+                algorithm=ALGORITHM,
+                public_jwk=json.dumps({**key.as_dict(private=False), **common}),
+                private_encrypted=self._encryptor.encrypt(private, kid),
+                created_at=now,
+            )
         )
         return kid, key
 
@@ -127,8 +138,8 @@ class ServerKeys:
         """
         signs_until = now + PUBLICATION_DELAY
         session.execute(
-            update(server_key)
-            .where(server_key.c.kid.in_(sorted(kids)))
+            update(models.auth.ServerKey)
+            .where(models.auth.ServerKey.kid.in_(sorted(kids)))
             .values(signs_until=signs_until, verifies_until=signs_until + VERIFY_GRACE)
         )
 
@@ -143,7 +154,7 @@ def encryption_purpose(purpose: str) -> str:
 
 def lock_keys(session: Session) -> None:
     """Take the lock that serialises changes to server keys, until the transaction ends."""
-    session.execute(select(incarnation.c.incarnation_id).with_for_update())
+    session.execute(select(DatabaseEpoch.incarnation_id).with_for_update())
 
 
 def list_server_keys(
@@ -151,25 +162,29 @@ def list_server_keys(
 ) -> list[ServerKey]:
     """Return the unexpired keys for the given purposes, oldest first."""
     query = _KEYS.select().where(
-        server_key.c.purpose.in_([purpose.value for purpose in purposes]),
-        _null_or_after(server_key.c.verifies_until, now),
+        models.auth.ServerKey.purpose.in_([purpose.value for purpose in purposes]),
+        _null_or_after(models.auth.ServerKey.verifies_until, now),
     )
-    return _KEYS.all(session, query.order_by(server_key.c.created_at, server_key.c.kid))
+    return _KEYS.all(
+        session, query.order_by(models.auth.ServerKey.created_at, models.auth.ServerKey.kid)
+    )
 
 
-def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElement[bool]:
+def _null_or_after(
+    column: Any, now: datetime | SQLColumnExpression[datetime]
+) -> ColumnElement[bool]:
     return or_(column.is_(None), column > now)
 
 
-_KEYS = RowLoader(ServerKey, server_key)
+_KEYS = RowLoader(ServerKey, models.auth.ServerKey.__table__)
 _ACTIVE_KEY = (
-    select(server_key.c.kid, server_key.c.private_encrypted)
+    select(models.auth.ServerKey.kid, models.auth.ServerKey.private_encrypted)
     .where(
-        server_key.c.purpose == bindparam("purpose"),
-        _null_or_after(server_key.c.signs_until, bindparam("now")),
-        _null_or_after(server_key.c.verifies_until, bindparam("now")),
+        models.auth.ServerKey.purpose == bindparam("purpose"),
+        _null_or_after(models.auth.ServerKey.signs_until, bindparam("now")),
+        _null_or_after(models.auth.ServerKey.verifies_until, bindparam("now")),
     )
-    .order_by(server_key.c.created_at, server_key.c.kid)
+    .order_by(models.auth.ServerKey.created_at, models.auth.ServerKey.kid)
     .limit(1)
 )
 
@@ -237,7 +252,7 @@ def remove_server_key(
             f"No active key has the ID {kid}. Active keys: "
             f"{', '.join(k.kid for k in keys) or 'none'}."
         )
-    session.execute(delete(server_key).where(server_key.c.kid == kid))
+    session.execute(delete(models.auth.ServerKey).where(models.auth.ServerKey.kid == kid))
     record(session, None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")
     remaining = [
         k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)

@@ -10,15 +10,16 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from sqlalchemy import delete, select
+from sqlalchemy import delete, insert, select
+from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
+from restante.models.notifications import SubscribeTicket
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scopes
 from restante.permissions.token_scopes import GRANTED
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.notifications import subscribe_ticket
+from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 TICKET_SECONDS = 30
@@ -28,17 +29,18 @@ _TICKET_PREFIX = "rstt_"
 def issue_ticket(session: Session, claims: Claims) -> str:
     """Create a ticket for one stream of the token's agent. Only its hash is stored."""
     ticket = new_secret(_TICKET_PREFIX)
-    session.insert(
-        subscribe_ticket,
-        ticket_hash=hash_secret(ticket),
-        recipient_id=claims.principal_id,
-        credential_id=claims.credential_id,
-        token_id=claims.token_id,
-        kid=claims.kid,
-        scopes=claims.scope,
-        issued_at=claims.issued_at,
-        token_expires_at=claims.expires_at,
-        expires_at=database_now(session) + timedelta(seconds=TICKET_SECONDS),
+    session.execute(
+        insert(SubscribeTicket).values(
+            ticket_hash=hash_secret(ticket),
+            recipient_id=claims.principal_id,
+            credential_id=claims.credential_id,
+            token_id=claims.token_id,
+            kid=claims.kid,
+            scopes=claims.scope,
+            issued_at=claims.issued_at,
+            token_expires_at=claims.expires_at,
+            expires_at=database_now(session) + timedelta(seconds=TICKET_SECONDS),
+        )
     )
     return ticket
 
@@ -49,9 +51,9 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
     If `recipient_id` is None, the ticket may belong to any agent.
     """
     row = session.execute(
-        select(subscribe_ticket).where(
-            subscribe_ticket.c.ticket_hash == hash_secret(ticket),
-            subscribe_ticket.c.expires_at > database_now(session),
+        select(SubscribeTicket.__table__).where(
+            SubscribeTicket.ticket_hash == hash_secret(ticket),
+            SubscribeTicket.expires_at > database_now(session),
         )
     ).one_or_none()
     if row is None or recipient_id not in (None, row.recipient_id):
@@ -72,5 +74,5 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
 def consume_ticket(session: Session, ticket: str) -> bool:
     """Delete a ticket and return whether it was unused. Only one concurrent caller succeeds."""
     ticket_hash = hash_secret(ticket)
-    statement = delete(subscribe_ticket).where(subscribe_ticket.c.ticket_hash == ticket_hash)
-    return session.execute(statement).rowcount == 1
+    statement = delete(SubscribeTicket).where(SubscribeTicket.ticket_hash == ticket_hash)
+    return change_rows(session, statement) == 1

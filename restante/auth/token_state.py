@@ -12,22 +12,17 @@ from datetime import datetime, timedelta
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from sqlalchemy import Select, bindparam, func, literal_column, null, or_, select, union_all
+from sqlalchemy import bindparam, func, literal_column, null, or_, select, union_all
+from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
+from restante.models.accounts import Client, GrantedScope, Tenant
+from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
+from restante.models.database import DatabaseEpoch
+from restante.models.types import AnySelect
 from restante.permissions.scopes import ProjectScope, Scope, parse_scopes
-from restante.session import Session
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.accounts import (
-    credential,
-    granted_scope,
-    principal,
-    server_key,
-    tenant,
-)
-from restante.storage.tables.auth import revoked_token, signing_key
-from restante.storage.tables.stats import incarnation
 from restante.storage.tenant_status import TenantStatus
 
 KEY_REMOVED = "key_removed"
@@ -207,7 +202,7 @@ def _bind(
     return _STATE_WITH_SIGNING_KEYS, {**values, "key_ids": list(signing_key_ids)}
 
 
-def _select_row(kind: RowKind, row_id: Any, name: Any, at: Any = None) -> Select[Any]:
+def _select_row(kind: RowKind, row_id: Any, name: Any, at: Any = None) -> AnySelect:
     """Select a row that has the columns of `_ACCOUNTS`, with NULL in those that it does not use."""
     unused = [null() for _ in Account._fields]
     return select(literal_column(str(kind.value)), row_id, name, *unused, at)
@@ -222,60 +217,60 @@ def _is_not_past(column: Any) -> Any:
 
 
 _MICROSECOND = timedelta(microseconds=1)
-_ACCOUNTS = (
+_ACCOUNTS: AnySelect = (
     select(
         literal_column(str(RowKind.ACCOUNT.value)),
-        credential.c.credential_id,
-        principal.c.name,
-        principal.c.principal_id,
-        principal.c.tenant_id,
-        principal.c.kind,
-        principal.c.status,
-        principal.c.answered_by_people,
-        credential.c.revoked_at.is_(None).label("unrevoked"),
-        credential.c.kind.label("credential_kind"),
-        tenant.c.require_signatures,
-        tenant.c.protocols,
-        tenant.c.status.label("tenant_status"),
-        tenant.c.projects_revision,
+        Credential.credential_id,
+        Client.name,
+        Client.principal_id,
+        Client.tenant_id,
+        Client.kind,
+        Client.status,
+        Client.answered_by_people,
+        Credential.revoked_at.is_(None).label("unrevoked"),
+        Credential.kind.label("credential_kind"),
+        Tenant.require_signatures,
+        Tenant.protocols,
+        Tenant.status.label("tenant_status"),
+        Tenant.projects_revision,
         utc_now().label("at"),
     )
-    .select_from(credential)
+    .select_from(Credential)
     # Outer joins make the optimiser start from the credentials, never from a tenant's principals.
-    .outerjoin(principal, principal.c.principal_id == credential.c.principal_id)
-    .outerjoin(tenant, tenant.c.tenant_id == principal.c.tenant_id)
-    .where(_in(credential.c.credential_id, "credential_ids"))
+    .outerjoin(Client, Client.principal_id == Credential.principal_id)
+    .outerjoin(Tenant, Tenant.tenant_id == Client.tenant_id)
+    .where(_in(Credential.credential_id, "credential_ids"))
 )
 _TOKEN_ROWS = (
-    _select_row(RowKind.GRANT, granted_scope.c.principal_id, granted_scope.c.scope).where(
-        _in(granted_scope.c.principal_id, "principal_ids"),
+    _select_row(RowKind.GRANT, GrantedScope.principal_id, GrantedScope.scope).where(
+        _in(GrantedScope.principal_id, "principal_ids"),
         # RTRIM changes no scope. It stops the optimiser from planning a lookup for every
         # combination of a principal and a scope, which costs more than the scan.
         or_(
             bindparam("all_grants") == literal_column("1"),
-            _in(func.rtrim(granted_scope.c.scope), "grants"),
+            _in(func.rtrim(GrantedScope.scope), "grants"),
         ),
     ),
-    _select_row(
-        RowKind.REVOKED_TOKEN, revoked_token.c.principal_id, revoked_token.c.token_id
-    ).where(_in(revoked_token.c.token_id, "token_ids")),
-    _select_row(RowKind.SERVER_KEY, None, server_key.c.kid).where(
-        _in(server_key.c.kid, "kids"), _is_not_past(server_key.c.verifies_until)
+    _select_row(RowKind.REVOKED_TOKEN, RevokedToken.principal_id, RevokedToken.token_id).where(
+        _in(RevokedToken.token_id, "token_ids")
+    ),
+    _select_row(RowKind.SERVER_KEY, None, ServerKey.kid).where(
+        _in(ServerKey.kid, "kids"), _is_not_past(ServerKey.verifies_until)
     ),
 )
 _SIGNING_KEYS = (
     _select_row(
         RowKind.SIGNING_KEY,
-        signing_key.c.key_id,
+        SigningKey.key_id,
         None,
-        select(incarnation.c.started_at).scalar_subquery(),
+        select(DatabaseEpoch.started_at).scalar_subquery(),
     )
-    .join(credential, credential.c.credential_id == signing_key.c.credential_id)
+    .join(Credential, Credential.credential_id == SigningKey.credential_id)
     .where(
-        _in(signing_key.c.key_id, "key_ids"),
-        signing_key.c.revoked_at.is_(None),
-        _is_not_past(signing_key.c.expires_at),
-        credential.c.revoked_at.is_(None),
+        _in(SigningKey.key_id, "key_ids"),
+        SigningKey.revoked_at.is_(None),
+        _is_not_past(SigningKey.expires_at),
+        Credential.revoked_at.is_(None),
     )
 )
 _STATE = CompiledStatement(union_all(_ACCOUNTS, *_TOKEN_ROWS))

@@ -8,22 +8,23 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import ColumnElement, Row, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_project_slugs
 from restante.coordination.assignments import AssignmentState
 from restante.coordination.routing import list_decisions
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
+from restante.models.coordination import Assignment
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader, as_public_id, count_rows, fetch_one
-from restante.storage.tables.coordination import assignment, assignment_event
 
 COUNT_CAP = 1_000
 STATE_ORDER = (
@@ -59,12 +60,12 @@ class AssignmentSummary:
 
 _SUMMARIES = RowLoader(
     AssignmentSummary,
-    assignment,
-    assignment_id=as_public_id(assignment.c.assignment_id, Prefix.ASSIGNMENT),
-    agent_id=as_public_id(assignment.c.agent_id, Prefix.AGENT),
-    event_id=as_public_id(assignment.c.event_id, Prefix.EVENT),
+    Assignment.__table__,
+    assignment_id=as_public_id(Assignment.assignment_id, Prefix.ASSIGNMENT),
+    agent_id=as_public_id(Assignment.agent_id, Prefix.AGENT),
+    event_id=as_public_id(Assignment.event_id, Prefix.EVENT),
 )
-_SELECT = _SUMMARIES.select(assignment.c.assignment_id.label("id"), assignment.c.project_id)
+_SELECT = _SUMMARIES.select(Assignment.assignment_id.label("id"), Assignment.project_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,14 +108,14 @@ def list_assignments(
     rows: list[Row[Any]] = []
     for current_state in states:
         query = _SELECT.where(
-            assignment.c.tenant_id == administrator.tenant_id, assignment.c.state == current_state
+            Assignment.tenant_id == administrator.tenant_id, Assignment.state == current_state
         )
         if agent_id is not None:
-            query = query.where(assignment.c.agent_id == agent_id)
+            query = query.where(Assignment.agent_id == agent_id)
         if before is not None:
-            query = query.where(assignment.c.assignment_id < before)
+            query = query.where(Assignment.assignment_id < before)
         before = None
-        query = query.order_by(assignment.c.assignment_id.desc()).limit(limit + 1 - len(rows))
+        query = query.order_by(Assignment.assignment_id.desc()).limit(limit + 1 - len(rows))
         rows += session.execute(query)
         if len(rows) > limit:
             break
@@ -125,18 +126,18 @@ def list_assignments(
 
 def count_unroutable(session: Session, administrator: Administrator) -> int:
     """Count the tenant's unroutable assignments, stopping at COUNT_CAP + 1."""
-    return _count(session, administrator, assignment.c.state == AssignmentState.UNROUTABLE)
+    return _count(session, administrator, Assignment.state == AssignmentState.UNROUTABLE)
 
 
 def count_held(session: Session, administrator: Administrator, agent_id: bytes) -> int:
     """Count the assignments that an agent holds, stopping at COUNT_CAP + 1."""
-    held = (assignment.c.agent_id == agent_id, assignment.c.state == AssignmentState.ASSIGNED)
+    held = (Assignment.agent_id == agent_id, Assignment.state == AssignmentState.ASSIGNED)
     return _count(session, administrator, *held)
 
 
 def _count(session: Session, administrator: Administrator, *conditions: ColumnElement[bool]) -> int:
     administrator.require(Permission.EVENTS_READ)
-    query = select(assignment.c.assignment_id).filter_by(tenant_id=administrator.tenant_id)
+    query = select(Assignment.assignment_id).filter_by(tenant_id=administrator.tenant_id)
     return count_rows(session, query.where(*conditions).limit(COUNT_CAP + 1))
 
 
@@ -145,13 +146,16 @@ def read_assignment(
 ) -> AssignmentDetail:
     """Return one of the tenant's assignments, or raise NotFound."""
     administrator.require(Permission.EVENTS_READ)
-    query = _SELECT.where(assignment.c.tenant_id == administrator.tenant_id)
-    row = fetch_one(session, query.where(assignment.c.assignment_id == assignment_id))
+    query = _SELECT.where(Assignment.tenant_id == administrator.tenant_id)
+    row = fetch_one(session, query.where(Assignment.assignment_id == assignment_id))
     slugs = load_project_slugs(session, administrator.tenant_id)
     event_rows = session.execute(
-        select(assignment_event.c.event_id, assignment_event.c.agent_id)
+        select(
+            models.coordination.AssignmentEvent.event_id,
+            models.coordination.AssignmentEvent.agent_id,
+        )
         .filter_by(assignment_id=row.id)
-        .order_by(assignment_event.c.event_id)
+        .order_by(models.coordination.AssignmentEvent.event_id)
     )
     now = database_now(session)
     return AssignmentDetail(

@@ -15,7 +15,9 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import insert, or_, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.coordination.routing import (
@@ -27,6 +29,7 @@ from restante.coordination.routing import (
     set_sticky_agent,
 )
 from restante.errors import EventFinal, NotFound
+from restante.ids import Prefix, encode_id, new_id
 from restante.inbox import reports, waiting
 from restante.inbox.cancel import withdraw
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -37,19 +40,17 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.inbox.rows import find_event
 from restante.lifecycle import CANCEL_REQUESTED, State
+from restante.models.coordination import AssignmentEvent, AssignmentRouting
+from restante.models.types import not_null
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.loading import RowLoader
+from restante.storage.loading import RowLoader, change_rows
 from restante.storage.prune import prune_by_id, retention_cutoff
-from restante.storage.tables.coordination import assignment, assignment_event, assignment_routing
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
-from restante.storage.types import not_null
 
 
 class AssignmentState(StrEnum):
@@ -96,7 +97,7 @@ class Assignment:
     report: str | None
 
 
-ASSIGNMENTS = RowLoader(Assignment, assignment)
+ASSIGNMENTS = RowLoader(Assignment, models.coordination.Assignment.__table__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,7 +186,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "ended_at": None if is_routed else now,
         "due_at": _after(now, work.unread_timeout_seconds) if is_routed else None,
     }
-    session.execute(insert(assignment), row)
+    session.execute(insert(models.coordination.Assignment), row)
     if chosen is not None and event_id is not None:
         link_event(session, assignment_id, event_id, chosen.agent_id)
         if sticky is not None and is_routed:
@@ -196,8 +197,10 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
 
 def _get_assignment(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
     """Return one of a tenant's assignments without checking access, or raise NotFound."""
-    query = ASSIGNMENTS.select().where(assignment.c.tenant_id == tenant_id)
-    return ASSIGNMENTS.one(session, query.where(assignment.c.assignment_id == assignment_id))
+    query = ASSIGNMENTS.select().where(models.coordination.Assignment.tenant_id == tenant_id)
+    return ASSIGNMENTS.one(
+        session, query.where(models.coordination.Assignment.assignment_id == assignment_id)
+    )
 
 
 def find_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Assignment:
@@ -225,12 +228,13 @@ def watch_assignment(
         return recheck
     if not row.awaited:
         # This waits for a transaction that is ending the assignment, and then matches no row.
-        marked = session.execute(
-            update(assignment)
+        marked = change_rows(
+            session,
+            update(models.coordination.Assignment)
             .filter_by(assignment_id=assignment_id, state=row.state)
-            .values(awaited=True)
+            .values(awaited=True),
         )
-        if not marked.rowcount:
+        if not marked:
             return waiting.NoOutcome(0)
     return waiting.recheck_at_timer(event, now)
 
@@ -303,16 +307,20 @@ def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str
         values |= build_end_values(session, AssignmentState.CANCELLED)
         notify_outcome(session, row.assignment_id)  # `row.awaited` was read without a lock.
         send_end_report(session, row, AssignmentState.CANCELLED, reason=reason)
-    changed = session.execute(
-        update(assignment)
+    changed = change_rows(
+        session,
+        update(models.coordination.Assignment)
         .where(
-            assignment.c.assignment_id == row.assignment_id,
-            or_(assignment.c.event_id == row.event_id, assignment.c.event_id.is_(None)),
-            assignment.c.state == row.state,
+            models.coordination.Assignment.assignment_id == row.assignment_id,
+            or_(
+                models.coordination.Assignment.event_id == row.event_id,
+                models.coordination.Assignment.event_id.is_(None),
+            ),
+            models.coordination.Assignment.state == row.state,
         )
-        .values(values)
+        .values(values),
     )
-    if not changed.rowcount:
+    if not changed:
         raise RetryTransaction  # The assignment changed concurrently.
     return has_ended
 
@@ -323,18 +331,18 @@ def list_open_assignments(session: Session, agent: Principal) -> list[Any]:
     return list(
         session.execute(
             select(
-                assignment.c.assignment_id,
-                assignment.c.project_id,
-                assignment.c.event_id,
-                assignment.c.created_at,
-                assignment.c.deadline_at,
+                models.coordination.Assignment.assignment_id,
+                models.coordination.Assignment.project_id,
+                models.coordination.Assignment.event_id,
+                models.coordination.Assignment.created_at,
+                models.coordination.Assignment.deadline_at,
             )
             .where(
-                assignment.c.agent_id == agent.id,
-                assignment.c.state == AssignmentState.ASSIGNED,
-                assignment.c.project_id.in_(projects),
+                models.coordination.Assignment.agent_id == agent.id,
+                models.coordination.Assignment.state == AssignmentState.ASSIGNED,
+                models.coordination.Assignment.project_id.in_(projects),
             )
-            .order_by(assignment.c.assignment_id)
+            .order_by(models.coordination.Assignment.assignment_id)
             .limit(1_000)
         )
     )
@@ -371,7 +379,7 @@ def send_end_report(
 def link_event(session: Session, assignment_id: bytes, event_id: bytes, agent_id: bytes) -> None:
     """Link an event to an assignment, so that the event's outcome updates the assignment."""
     row = {"event_id": event_id, "assignment_id": assignment_id, "agent_id": agent_id}
-    session.execute(insert(assignment_event), row)
+    session.execute(insert(AssignmentEvent), row)
 
 
 def _build_publication(
@@ -419,7 +427,11 @@ def prune_assignments(session: Session) -> int:
 
     Redriving an event of a deleted assignment no longer completes that assignment.
     """
-    is_old = assignment.c.ended_at < retention_cutoff(session)
-    ids = select(assignment.c.assignment_id).where(is_old, not_suspended(assignment))
-    batch = ids.order_by(assignment.c.ended_at).limit(PRUNE_BATCH_SIZE)
-    return prune_by_id(session, batch, assignment, assignment_event, assignment_routing)
+    is_old = models.coordination.Assignment.ended_at < retention_cutoff(session)
+    ids = select(models.coordination.Assignment.assignment_id).where(
+        is_old, not_suspended(models.coordination.Assignment)
+    )
+    batch = ids.order_by(models.coordination.Assignment.ended_at).limit(PRUNE_BATCH_SIZE)
+    return prune_by_id(
+        session, batch, models.coordination.Assignment, AssignmentEvent, AssignmentRouting
+    )

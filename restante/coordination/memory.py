@@ -16,7 +16,8 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import bindparam, literal, select, update
+from sqlalchemy import bindparam, insert, literal, select, update
+from sqlalchemy.orm import Session
 
 from restante import errors
 from restante.accounts import caps
@@ -26,12 +27,11 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
 from restante.inbox.publishing.recipients import check_recipients
+from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.loading import count_rows
-from restante.storage.tables.coordination import agent_memory, memory_entry
+from restante.storage.loading import count_rows, insert_many
 from restante.storage.transaction import retry_on_duplicate
 
 
@@ -106,7 +106,7 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
     """Return one key of the agent's memory. Raise InsufficientScope or NotFound."""
     project = agent.require(ScopeAction.READ, slug)
     row = session.execute(
-        select(memory_entry.c.value, memory_entry.c.revision, memory_entry.c.updated_at).filter_by(
+        select(MemoryEntry.value, MemoryEntry.revision, MemoryEntry.updated_at).filter_by(
             agent_id=agent.id, project_id=project.id, key_hash=hash_key(key)
         )
     ).first()
@@ -122,14 +122,16 @@ EntryId = tuple[bytes, bytes]
 def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     """Lock the agent's memory and return its latest revision."""
     found = session.scalar(
-        select(agent_memory.c.memory_revision)
+        select(AgentMemory.memory_revision)
         .filter_by(agent_id=agent_id, tenant_id=tenant_id)
         .with_for_update()
     )
     if found is not None:
         return int(found)
     with retry_on_duplicate():  # A concurrent first write may create the row.
-        session.insert(agent_memory, agent_id=agent_id, tenant_id=tenant_id, memory_revision=0)
+        session.execute(
+            insert(AgentMemory).values(agent_id=agent_id, tenant_id=tenant_id, memory_revision=0)
+        )
     return 0
 
 
@@ -138,20 +140,20 @@ def lock_entries(
 ) -> dict[EntryId, Any]:
     """Lock and return the existing rows, including tombstones. `values` also loads the values."""
     columns: list[Any] = [
-        memory_entry.c.project_id,
-        memory_entry.c.key_hash,
-        memory_entry.c.revision,
-        memory_entry.c.deleted_at,
+        MemoryEntry.project_id,
+        MemoryEntry.key_hash,
+        MemoryEntry.revision,
+        MemoryEntry.deleted_at,
     ]
     if values:
-        columns.append(memory_entry.c.value)
+        columns.append(MemoryEntry.value)
     # A locking read sees the latest commit, even in a caller's REPEATABLE READ transaction.
     found = session.execute(
         select(*columns)
         .where(
-            memory_entry.c.agent_id == agent_id,
-            memory_entry.c.project_id.in_(sorted({project for project, _ in entry_ids})),
-            memory_entry.c.key_hash.in_(sorted({key for _, key in entry_ids})),
+            MemoryEntry.agent_id == agent_id,
+            MemoryEntry.project_id.in_(sorted({project for project, _ in entry_ids})),
+            MemoryEntry.key_hash.in_(sorted({key for _, key in entry_ids})),
         )
         .with_for_update()
     )
@@ -163,9 +165,9 @@ def count_keys(session: Session, agent_id: bytes, project_ids: Collection[bytes]
     counts: Counter[bytes] = Counter()
     for project_id in project_ids:
         keys = select(literal(1).label("one")).where(
-            memory_entry.c.agent_id == agent_id,
-            memory_entry.c.project_id == project_id,
-            memory_entry.c.deleted_at.is_(None),
+            MemoryEntry.agent_id == agent_id,
+            MemoryEntry.project_id == project_id,
+            MemoryEntry.deleted_at.is_(None),
         )
         counts[project_id] = count_rows(session, keys.limit(caps.MEMORY_KEYS.limit))
     return counts
@@ -198,11 +200,11 @@ def save_entries(
         else:
             key_columns = {"agent_id": agent_id, "project_id": project_id, "key_hash": key_hash}
             inserts.append(key_columns | {"entry_key": entry.key} | columns)
-    session.insert_many(memory_entry, inserts)
+    insert_many(session, MemoryEntry, inserts)
     if updates:
         session.execute(_UPDATE_ENTRY, updates)
     session.execute(
-        update(agent_memory)
+        update(AgentMemory)
         .filter_by(agent_id=agent_id)
         .values(memory_revision=written[-1][1].version)
     )
@@ -210,7 +212,7 @@ def save_entries(
 
 _COLUMNS = ("revision", "value", "value_bytes", "updated_at", "deleted_at", "writer")
 _UPDATE_ENTRY = (
-    update(memory_entry)
+    update(MemoryEntry)
     .filter_by(
         agent_id=bindparam("of_agent"),
         project_id=bindparam("of_project"),

@@ -14,15 +14,16 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import bindparam, delete, select, update
+from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.coordination.memory import StoredEntry
 from restante.errors import CursorGone
+from restante.ids import Prefix, encode_id
+from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.principal import Principal, Project
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import change_rows
 from restante.storage.prune import retention_cutoff
-from restante.storage.tables.coordination import agent_memory, memory_entry
 from restante.storage.tenant_status import not_suspended
 
 MIN_SCAN_ROWS = 200
@@ -137,35 +138,33 @@ def check_revision(agent: Principal, revisions: RevisionRange, after_revision: i
         )
 
 
-_REVISION_RANGE = select(agent_memory.c.memory_revision, agent_memory.c.oldest_revision).filter_by(
+_REVISION_RANGE = select(AgentMemory.memory_revision, AgentMemory.oldest_revision).filter_by(
     agent_id=bindparam("agent")
 )
 _SCAN = (
     select(
-        memory_entry.c.revision,
-        memory_entry.c.project_id,
-        memory_entry.c.value_bytes,
-        memory_entry.c.deleted_at,
+        MemoryEntry.revision,
+        MemoryEntry.project_id,
+        MemoryEntry.value_bytes,
+        MemoryEntry.deleted_at,
     )
-    .where(
-        memory_entry.c.agent_id == bindparam("agent"), memory_entry.c.revision > bindparam("after")
-    )
-    .order_by(memory_entry.c.revision)
+    .where(MemoryEntry.agent_id == bindparam("agent"), MemoryEntry.revision > bindparam("after"))
+    .order_by(MemoryEntry.revision)
     .limit(bindparam("limit"))
 )
 _ENTRIES: Any = (
     select(
-        memory_entry.c.project_id,
-        memory_entry.c.entry_key,
-        memory_entry.c.value,
-        memory_entry.c.revision,
-        memory_entry.c.updated_at,
+        MemoryEntry.project_id,
+        MemoryEntry.entry_key,
+        MemoryEntry.value,
+        MemoryEntry.revision,
+        MemoryEntry.updated_at,
     )
     .where(
-        memory_entry.c.agent_id == bindparam("agent"),
-        memory_entry.c.revision.in_(bindparam("revisions", expanding=True)),
+        MemoryEntry.agent_id == bindparam("agent"),
+        MemoryEntry.revision.in_(bindparam("revisions", expanding=True)),
     )
-    .order_by(memory_entry.c.revision)
+    .order_by(MemoryEntry.revision)
 )
 
 
@@ -175,9 +174,9 @@ PRUNE_BATCH_SIZE = 1_000
 def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
     """Return agents that have tombstones older than the retention period."""
     rows = session.execute(
-        select(memory_entry.c.agent_id)
-        .where(memory_entry.c.deleted_at < retention_cutoff(session), not_suspended(memory_entry))
-        .order_by(memory_entry.c.deleted_at)
+        select(MemoryEntry.agent_id)
+        .where(MemoryEntry.deleted_at < retention_cutoff(session), not_suspended(MemoryEntry))
+        .order_by(MemoryEntry.deleted_at)
         .limit(limit)
     )
     return sorted(set(rows.scalars()))
@@ -188,16 +187,16 @@ def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
     cutoff = retention_cutoff(session)
     revisions = _lock(session, agent_id)
     tombstones = (
-        select(memory_entry.c.revision)
-        .where(memory_entry.c.agent_id == agent_id, memory_entry.c.deleted_at < cutoff)
-        .order_by(memory_entry.c.deleted_at)
+        select(MemoryEntry.revision)
+        .where(MemoryEntry.agent_id == agent_id, MemoryEntry.deleted_at < cutoff)
+        .order_by(MemoryEntry.deleted_at)
         .limit(PRUNE_BATCH_SIZE)
     )
     highest = max(session.scalars(tombstones), default=None)
     if highest is None:
         return None
     session.execute(
-        update(agent_memory)
+        update(AgentMemory)
         .filter_by(agent_id=agent_id)
         .values(oldest_revision=max(highest, revisions.oldest_revision))
     )
@@ -208,16 +207,17 @@ def delete_tombstones(session: Session, agent_id: bytes) -> int:
     """Delete old tombstones up to the oldest valid revision, and return the count."""
     cutoff = retention_cutoff(session)
     revisions = _lock(session, agent_id)
-    return session.execute(
-        delete(memory_entry).where(
-            memory_entry.c.agent_id == agent_id,
-            memory_entry.c.deleted_at < cutoff,
-            memory_entry.c.revision <= revisions.oldest_revision,
-        )
-    ).rowcount
+    return change_rows(
+        session,
+        delete(MemoryEntry).where(
+            MemoryEntry.agent_id == agent_id,
+            MemoryEntry.deleted_at < cutoff,
+            MemoryEntry.revision <= revisions.oldest_revision,
+        ),
+    )
 
 
 def _lock(session: Session, agent_id: bytes) -> Any:
     return session.execute(
-        select(agent_memory.c.oldest_revision).filter_by(agent_id=agent_id).with_for_update()
+        select(AgentMemory.oldest_revision).filter_by(agent_id=agent_id).with_for_update()
     ).one()

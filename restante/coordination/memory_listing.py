@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
@@ -15,11 +16,10 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
+from restante.models.coordination import MemoryEntry
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.coordination import memory_entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +37,10 @@ class MemoryKeyInfo:
 
 _KEYS = RowLoader(
     MemoryKeyInfo,
-    memory_entry,
-    key=memory_entry.c.entry_key,
-    version=memory_entry.c.revision,
-    deleted=memory_entry.c.deleted_at.is_not(None),
+    MemoryEntry.__table__,
+    key=MemoryEntry.entry_key,
+    version=MemoryEntry.revision,
+    deleted=MemoryEntry.deleted_at.is_not(None),
 )
 
 
@@ -65,16 +65,16 @@ def list_memory(
     list_key = ("memory", agent.public_id, project or "", key or "")
     slugs = load_project_slugs(session, administrator.tenant_id)
     project_ids = [id_ for id_, slug in slugs.items() if project in (None, slug)]
-    query = _KEYS.select(memory_entry.c.project_id).where(
-        memory_entry.c.agent_id == agent.id, memory_entry.c.project_id.in_(sorted(project_ids))
+    query = _KEYS.select(MemoryEntry.project_id).where(
+        MemoryEntry.agent_id == agent.id, MemoryEntry.project_id.in_(sorted(project_ids))
     )
     if key is not None:
-        query = query.where(memory_entry.c.key_hash == hash_key(key))
+        query = query.where(MemoryEntry.key_hash == hash_key(key))
     page = fetch_page(
         session,
         query,
         list_key,
-        by=memory_entry.c.revision,
+        by=MemoryEntry.revision,
         limit=limit,
         token=token,
         descending=True,
@@ -94,7 +94,7 @@ def read_value(
     found_project = load_projects(session, administrator.tenant_id).get(project)
     if found_project is None:
         raise NotFound
-    query = select(memory_entry.c.value).filter_by(
+    query = select(MemoryEntry.value).filter_by(
         agent_id=agent.id, project_id=found_project.id, key_hash=hash_key(key)
     )
     value: bytes | None = session.scalar(query)

@@ -10,21 +10,22 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import orjson
-from sqlalchemy import select, update
+from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.coordination import RoomMember, RoomPost
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
-from restante.storage.tables.coordination import room, room_member, room_post
 
 EVENT_TYPE = "meeting_room_post"
 MAX_FANOUT_BYTES = 32 * 1024 * 1024
@@ -42,7 +43,7 @@ class Post:
     created_at: datetime
 
 
-_POSTS = RowLoader(Post, room_post, id=room_post.c.post_id)
+_POSTS = RowLoader(Post, RoomPost.__table__, id=RoomPost.post_id)
 
 
 def add_post(
@@ -107,7 +108,7 @@ def add_post(
 
 def read_post(session: Session, room_id: bytes, number: int) -> Post:
     """Return a post without checking access. Raise NotFound if retention has deleted it."""
-    query = _POSTS.select().where(room_post.c.room_id == room_id, room_post.c.number == number)
+    query = _POSTS.select().where(RoomPost.room_id == room_id, RoomPost.number == number)
     return _POSTS.one(session, query)
 
 
@@ -129,9 +130,9 @@ def list_posts(
             f"is {after}, but the room's last post is number {target_room.last_number}. Use that "
             "number or a lower one.",
         )
-    number = room_post.c.number
-    later = _POSTS.select().where(room_post.c.room_id == target_room.id, number > after)
-    sizes = later.with_only_columns(number, stored_size(room_post.c.content))
+    number = RoomPost.number
+    later = _POSTS.select().where(RoomPost.room_id == target_room.id, number > after)
+    sizes = later.with_only_columns(number, stored_size(RoomPost.content))
     fitting = fit_page(iter_sizes(session, sizes, number, limit), lambda row: row.size)
     last = fitting[-1].number if fitting else after
     posts = _POSTS.all(session, later.where(number <= last).order_by(number))
@@ -139,11 +140,11 @@ def list_posts(
     has_more = session.execute(following).first() is not None
     if reader.kind is PrincipalKind.AGENT and after:
         session.execute(
-            update(room_member)
+            update(RoomMember)
             .where(
-                room_member.c.room_id == target_room.id,
-                room_member.c.agent_id == reader.id,
-                room_member.c.read_number < after,
+                RoomMember.room_id == target_room.id,
+                RoomMember.agent_id == reader.id,
+                RoomMember.read_number < after,
             )
             .values(read_number=after)
         )
@@ -167,19 +168,26 @@ def _insert_post(
     session: Session, target_room: Room, post_id: bytes, author: Principal, content: bytes
 ) -> int:
     last = session.scalar(
-        select(room.c.last_number).filter_by(room_id=target_room.id).with_for_update()
+        select(models.coordination.Room.last_number)
+        .filter_by(room_id=target_room.id)
+        .with_for_update()
     )
     if last is None:
         raise NotFound  # The room was empty and has just been pruned.
     number = int(last) + 1
-    session.execute(update(room).where(room.c.room_id == target_room.id).values(last_number=number))
-    session.insert(
-        room_post,
-        room_id=target_room.id,
-        number=number,
-        post_id=post_id,
-        author=author.public_id,
-        content=content,
-        created_at=database_now(session),
+    session.execute(
+        update(models.coordination.Room)
+        .where(models.coordination.Room.room_id == target_room.id)
+        .values(last_number=number)
+    )
+    session.execute(
+        insert(RoomPost).values(
+            room_id=target_room.id,
+            number=number,
+            post_id=post_id,
+            author=author.public_id,
+            content=content,
+            created_at=database_now(session),
+        )
     )
     return number

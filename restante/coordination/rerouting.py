@@ -12,7 +12,9 @@ from typing import Any
 
 import orjson
 from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.coordination import routing
 from restante.coordination.assignments import (
     ASSIGNMENTS,
@@ -28,20 +30,19 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.reports import append_before_commit, build_server_event
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger, has_passed
+from restante.models.accounts import Project
+from restante.models.coordination import AssignmentEvent
+from restante.models.types import not_null
 from restante.notifications.notify import notify_outcome
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.tables.accounts import project
-from restante.storage.tables.coordination import assignment, assignment_event
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
-from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 UNREAD_REASON = "unread_timeout"
-_HAS_ID = assignment.c.assignment_id == bindparam("assignment")
+_HAS_ID = models.coordination.Assignment.assignment_id == bindparam("assignment")
 _LOCK = ASSIGNMENTS.select().where(_HAS_ID).with_for_update()
-_UPDATE = update(assignment).where(_HAS_ID)
+_UPDATE = update(models.coordination.Assignment).where(_HAS_ID)
 
 
 def update_assignments(session: Session, changes: Sequence[transitions.Change]) -> None:
@@ -49,8 +50,8 @@ def update_assignments(session: Session, changes: Sequence[transitions.Change]) 
     ended = {c.row.event_id: c for c in changes if c.row.claim_only and c.state in ENDED_STATES}
     if not ended:
         return
-    query = select(assignment_event.c.assignment_id, assignment_event.c.event_id)
-    links = session.execute(query.where(assignment_event.c.event_id.in_(ended)))
+    query = select(AssignmentEvent.assignment_id, AssignmentEvent.event_id)
+    links = session.execute(query.where(AssignmentEvent.event_id.in_(ended)))
     for assignment_id, event_id in sorted(links):
         row = lock_assignment(session, assignment_id)
         # Ignore an event that the assignment has moved on from.
@@ -91,19 +92,26 @@ def due_assignments(
 ) -> dict[bytes, bytes]:
     """Return the tenant by id of each assignment whose unread timeout has passed, earliest first."""
     query = (
-        select(assignment.c.assignment_id, assignment.c.tenant_id)
-        .where(assignment.c.due_at <= database_now(session), not_suspended(assignment))
-        .order_by(assignment.c.due_at)
+        select(
+            models.coordination.Assignment.assignment_id, models.coordination.Assignment.tenant_id
+        )
+        .where(
+            models.coordination.Assignment.due_at <= database_now(session),
+            not_suspended(models.coordination.Assignment),
+        )
+        .order_by(models.coordination.Assignment.due_at)
         .limit(limit)
     )
     if skip_tenants:
-        query = query.where(assignment.c.tenant_id.not_in(skip_tenants))
+        query = query.where(models.coordination.Assignment.tenant_id.not_in(skip_tenants))
     return {row.assignment_id: row.tenant_id for row in session.execute(query)}
 
 
 def run_timer(session: Session, assignment_id: bytes) -> bool:
     """Reroute an assignment that was not claimed in time. Return whether its timer was due."""
-    query = ASSIGNMENTS.select().where(assignment.c.assignment_id == assignment_id)
+    query = ASSIGNMENTS.select().where(
+        models.coordination.Assignment.assignment_id == assignment_id
+    )
     snapshot = ASSIGNMENTS.first(session, query)
     if snapshot is None or snapshot.due_at is None:
         return False
@@ -162,9 +170,9 @@ def _choose_next_candidate(
 ) -> tuple[list[routing.Candidate], routing.Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
     tried = session.scalars(
-        select(assignment_event.c.agent_id).filter_by(assignment_id=row.assignment_id)
+        select(AssignmentEvent.agent_id).filter_by(assignment_id=row.assignment_id)
     )
-    slug = select(project.c.slug).filter_by(project_id=row.project_id)
+    slug = select(Project.slug).filter_by(project_id=row.project_id)
     candidates = routing.find_candidates(
         session,
         row.tenant_id,

@@ -8,16 +8,17 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import Row, func, or_, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.coordination.rooms import ROOMS, Room
+from restante.ids import Prefix, encode_id
+from restante.models.coordination import RoomMember, RoomPost
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.numbering import Numbering
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.coordination import room, room_member, room_post
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +42,17 @@ def list_rooms(
     """Return a page of the tenant's rooms, newest first."""
     administrator.require(Permission.EVENTS_READ)
     list_key = ("rooms", administrator.tenant_id.hex())
-    query = ROOMS.select(room.c.project_id, room.c.skips).where(
-        room.c.tenant_id == administrator.tenant_id
+    query = ROOMS.select(models.coordination.Room.project_id, models.coordination.Room.skips).where(
+        models.coordination.Room.tenant_id == administrator.tenant_id
     )
     page = fetch_page(
-        session, query, list_key, by=room.c.room_id, limit=limit, token=token, descending=True
+        session,
+        query,
+        list_key,
+        by=models.coordination.Room.room_id,
+        limit=limit,
+        token=token,
+        descending=True,
     )
     return Page(_build_overviews(session, administrator.tenant_id, page.items), page.next_token)
 
@@ -58,19 +65,17 @@ def _build_overviews(
     ids = [row.id for row in rows]
     projects = {project.id: project for project in load_projects(session, tenant_id).values()}
     members = session.execute(
-        select(room_member.c.room_id, func.count().label("members"))
-        .where(room_member.c.room_id.in_(ids))
-        .group_by(room_member.c.room_id)
+        select(RoomMember.room_id, func.count().label("members"))
+        .where(RoomMember.room_id.in_(ids))
+        .group_by(RoomMember.room_id)
     )
     counts = {result.room_id: result.members for result in members}
     posts = {row.id: Numbering(row.last_number, row.skips) for row in rows}
     is_latest = (
-        (room_post.c.room_id == room_id) & (room_post.c.number == numbering.rewind(0))
+        (RoomPost.room_id == room_id) & (RoomPost.number == numbering.rewind(0))
         for room_id, numbering in posts.items()
     )
-    latest = session.execute(
-        select(room_post.c.room_id, room_post.c.created_at).where(or_(*is_latest))
-    )
+    latest = session.execute(select(RoomPost.room_id, RoomPost.created_at).where(or_(*is_latest)))
     posted = {result.room_id: result.created_at for result in latest}
     return [
         RoomOverview(

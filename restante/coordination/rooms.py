@@ -11,20 +11,21 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts import caps
 from restante.errors import NotFound, ValidationFailed
+from restante.ids import new_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
+from restante.models.coordination import RoomPost
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.loading import RowLoader, fetch_one
+from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_many
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.prune import retention_cutoff
-from restante.storage.tables.coordination import room, room_member, room_post
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import retry_on_duplicate
 
@@ -52,8 +53,8 @@ class Room:
     last_number: int
 
 
-ROOMS = RowLoader(Room, room)
-_MEMBERS = RowLoader(RoomMember, room_member)
+ROOMS = RowLoader(Room, models.coordination.Room.__table__)
+_MEMBERS = RowLoader(RoomMember, models.coordination.RoomMember.__table__)
 
 
 def create_room(
@@ -72,20 +73,21 @@ def create_room(
     if creator.kind is PrincipalKind.AGENT and creator.id not in agents:
         agents.append(creator.id)
     _check_members(session, creator, project, agents)
-    caps.ROOMS.reserve(session, creator.tenant_id, room)
+    caps.ROOMS.reserve(session, creator.tenant_id, models.coordination.Room.__table__)
     room_id, now = new_id(), database_now(session)
-    session.insert(
-        room,
-        room_id=room_id,
-        tenant_id=creator.tenant_id,
-        project_id=room_project.id,
-        name=name,
-        created_by=creator.public_id,
-        created_at=now,
-        empty_since=None if agents else now,
+    session.execute(
+        insert(models.coordination.Room).values(
+            room_id=room_id,
+            tenant_id=creator.tenant_id,
+            project_id=room_project.id,
+            name=name,
+            created_by=creator.public_id,
+            created_at=now,
+            empty_since=None if agents else now,
+        )
     )
     rows = [{"room_id": room_id, "agent_id": agent, "joined_at": now} for agent in agents]
-    session.insert_many(room_member, rows)
+    insert_many(session, models.coordination.RoomMember, rows)
     return room_id
 
 
@@ -93,8 +95,10 @@ def find_room(
     session: Session, caller: Principal, room_id: bytes | None, verb: ScopeAction
 ) -> Room:
     """Return the room if the caller may read or publish in it, as given. Raise NotFound if not."""
-    query = ROOMS.select(room.c.project_id).where(room.c.tenant_id == caller.tenant_id)
-    row = fetch_one(session, query.where(room.c.room_id == room_id))
+    query = ROOMS.select(models.coordination.Room.project_id).where(
+        models.coordination.Room.tenant_id == caller.tenant_id
+    )
+    row = fetch_one(session, query.where(models.coordination.Room.room_id == room_id))
     project = _accessible_projects(caller, verb).get(row.project_id)
     if project is None or not (
         _has_tenant_scope(caller, verb) or is_member(session, row.id, caller.id)
@@ -109,21 +113,30 @@ def list_rooms(
     """Return a page of the rooms that the caller may read, oldest first."""
     list_key = ("rooms", caller.public_id)
     projects = _accessible_projects(caller, ScopeAction.READ)
-    query = ROOMS.select(room.c.project_id).where(
-        room.c.tenant_id == caller.tenant_id, room.c.project_id.in_(sorted(projects))
+    query = ROOMS.select(models.coordination.Room.project_id).where(
+        models.coordination.Room.tenant_id == caller.tenant_id,
+        models.coordination.Room.project_id.in_(sorted(projects)),
     )
     if not _has_tenant_scope(caller, ScopeAction.READ):
-        query = query.join(room_member, room_member.c.room_id == room.c.room_id).where(
-            room_member.c.agent_id == caller.id
-        )
-    page = fetch_page(session, query, list_key, by=room.c.room_id, limit=limit, token=token)
+        query = query.join(
+            models.coordination.RoomMember,
+            models.coordination.RoomMember.room_id == models.coordination.Room.room_id,
+        ).where(models.coordination.RoomMember.agent_id == caller.id)
+    page = fetch_page(
+        session, query, list_key, by=models.coordination.Room.room_id, limit=limit, token=token
+    )
     return page.map(lambda row: ROOMS.build(row, project=projects[row.project_id]))
 
 
 def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:
     """Return the room's members in the order in which they joined."""
-    query = _MEMBERS.select().where(room_member.c.room_id == room_id)
-    return _MEMBERS.all(session, query.order_by(room_member.c.joined_at, room_member.c.agent_id))
+    query = _MEMBERS.select().where(models.coordination.RoomMember.room_id == room_id)
+    return _MEMBERS.all(
+        session,
+        query.order_by(
+            models.coordination.RoomMember.joined_at, models.coordination.RoomMember.agent_id
+        ),
+    )
 
 
 def member_ids(session: Session, room_id: bytes) -> list[bytes]:
@@ -145,15 +158,19 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
     _lock_room(session, found.id)
     if is_member(session, found.id, agent_id):
         return found
-    count_query = select(func.count()).where(room_member.c.room_id == found.id)
+    count_query = select(func.count()).where(models.coordination.RoomMember.room_id == found.id)
     if session.execute(count_query).scalar_one() >= MAX_MEMBERS:
         raise ValidationFailed.at(
             "", f"The room has reached the limit of {MAX_MEMBERS} members. Remove a member first."
         )
     joined = {"room_id": found.id, "agent_id": agent_id, "joined_at": database_now(session)}
     with retry_on_duplicate():
-        session.execute(insert(room_member), joined)
-    session.execute(update(room).where(room.c.room_id == found.id).values(empty_since=None))
+        session.execute(insert(models.coordination.RoomMember), joined)
+    session.execute(
+        update(models.coordination.Room)
+        .where(models.coordination.Room.room_id == found.id)
+        .values(empty_since=None)
+    )
     return found
 
 
@@ -163,10 +180,13 @@ def remove_member(
     """Remove an agent from a room, if it is a member. It receives no further posts."""
     found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
     _lock_room(session, found.id)
-    removed = session.execute(delete(room_member).filter_by(room_id=found.id, agent_id=agent_id))
-    if removed.rowcount and not member_ids(session, found.id):
-        empty = update(room).values(empty_since=database_now(session))
-        session.execute(empty.where(room.c.room_id == found.id))
+    removed = change_rows(
+        session,
+        delete(models.coordination.RoomMember).filter_by(room_id=found.id, agent_id=agent_id),
+    )
+    if removed and not member_ids(session, found.id):
+        empty = update(models.coordination.Room).values(empty_since=database_now(session))
+        session.execute(empty.where(models.coordination.Room.room_id == found.id))
     return found
 
 
@@ -177,28 +197,44 @@ def prune_rooms(session: Session) -> int:
         The number of deleted rooms.
     """
     cutoff = retention_cutoff(session)
-    posts = select(room_post.c.number).where(room_post.c.room_id == room.c.room_id)
-    abandoned = (room.c.empty_since < cutoff, not_suspended(room), ~posts.exists())
+    posts = select(RoomPost.number).where(RoomPost.room_id == models.coordination.Room.room_id)
+    abandoned = (
+        models.coordination.Room.empty_since < cutoff,
+        not_suspended(models.coordination.Room),
+        ~posts.exists(),
+    )
     ids = session.scalars(
-        select(room.c.room_id)
+        select(models.coordination.Room.room_id)
         .where(*abandoned)
-        .order_by(room.c.empty_since)
+        .order_by(models.coordination.Room.empty_since)
         .limit(100)
         .with_for_update(skip_locked=True)
     ).all()
     if not ids:
         return 0
     # Check again, because a post may have been committed just before the rooms were locked.
-    return session.execute(delete(room).where(room.c.room_id.in_(ids), *abandoned)).rowcount
+    return change_rows(
+        session,
+        delete(models.coordination.Room).where(
+            models.coordination.Room.room_id.in_(ids), *abandoned
+        ),
+    )
 
 
 def _lock_room(session: Session, room_id: bytes) -> None:
-    fetch_one(session, select(room.c.room_id).where(room.c.room_id == room_id).with_for_update())
+    fetch_one(
+        session,
+        select(models.coordination.Room.room_id)
+        .where(models.coordination.Room.room_id == room_id)
+        .with_for_update(),
+    )
 
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
     """Return whether the agent is a member of the room."""
-    query = select(room_member.c.agent_id).filter_by(room_id=room_id, agent_id=agent_id)
+    query = select(models.coordination.RoomMember.agent_id).filter_by(
+        room_id=room_id, agent_id=agent_id
+    )
     return session.execute(query).first() is not None
 
 
@@ -218,9 +254,9 @@ def _empty_publication(project: str, recipients: Sequence[bytes]) -> Publication
 
 
 _MEMBER_IDS = (
-    select(room_member.c.agent_id)
+    select(models.coordination.RoomMember.agent_id)
     .filter_by(room_id=bindparam("room"))
-    .order_by(room_member.c.agent_id)
+    .order_by(models.coordination.RoomMember.agent_id)
 )
 _TENANT_SCOPES = {
     ScopeAction.READ: TenantScope.EVENTS_READ,

@@ -15,20 +15,20 @@ from enum import StrEnum
 from typing import Any, Protocol, assert_never
 
 from sqlalchemy import delete, func, insert, select
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.capacity import Backlog, BacklogKind, has_room
 from restante.inbox.publishing.reachability import get_reachabilities
 from restante.inbox.publishing.recipients import get_inbox_limit
 from restante.inbox.reports import count_follow_ups
+from restante.models.accounts import Client, GrantedScope
+from restante.models.coordination import AssignmentRouting, AssignmentSticky
+from restante.models.inbox import Inbox, Presence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import granted_scope, principal
-from restante.storage.tables.coordination import assignment_routing, assignment_sticky
-from restante.storage.tables.inbox import inbox, presence
 from restante.storage.transaction import retry_on_duplicate
 
 MAX_CANDIDATES = 50
@@ -150,27 +150,27 @@ def _load_agents(
     claim_scopes = [f"agent:{s}:{ScopeAction.CLAIM}" for s in (slug, "*")]
     query = (
         select(
-            principal.c.principal_id,
-            principal.c.status,
-            principal.c.paused,
-            principal.c.answered_by_people,
-            principal.c.capabilities,
-            principal.c.max_pending,
-            inbox.c.unsettled_bound,
-            presence.c.last_seen_at,
+            Client.principal_id,
+            Client.status,
+            Client.paused,
+            Client.answered_by_people,
+            Client.capabilities,
+            Client.max_pending,
+            Inbox.unsettled_bound,
+            Presence.last_seen_at,
         )
-        .join(granted_scope, granted_scope.c.principal_id == principal.c.principal_id)
-        .outerjoin(inbox, inbox.c.recipient_id == principal.c.principal_id)
-        .outerjoin(presence, presence.c.recipient_id == principal.c.principal_id)
+        .join(GrantedScope, GrantedScope.principal_id == Client.principal_id)
+        .outerjoin(Inbox, Inbox.recipient_id == Client.principal_id)
+        .outerjoin(Presence, Presence.recipient_id == Client.principal_id)
         .where(
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == "agent",
-            principal.c.status != "removed",
-            granted_scope.c.scope.in_(claim_scopes),
+            Client.tenant_id == tenant_id,
+            Client.kind == "agent",
+            Client.status != "removed",
+            GrantedScope.scope.in_(claim_scopes),
         )
     )
     if named is not None:
-        query = query.where(principal.c.principal_id.in_(sorted(set(named))))
+        query = query.where(Client.principal_id.in_(sorted(set(named))))
     return {row.principal_id: row for row in session.execute(query)}
 
 
@@ -247,25 +247,26 @@ def record_decision(
     reason: str,
 ) -> None:
     """Append a routing decision. The assignment row must be locked or new."""
-    for_assignment = assignment_routing.c.assignment_id == assignment_id
-    last = session.scalar(select(func.max(assignment_routing.c.number)).where(for_assignment))
-    session.insert(
-        assignment_routing,
-        assignment_id=assignment_id,
-        number=(last or 0) + 1,
-        at=database_now(session),
-        chosen=None if chosen is None else chosen.agent_id,
-        reason=reason,
-        candidates=json.dumps([candidate.to_dict() for candidate in candidates]),
+    for_assignment = AssignmentRouting.assignment_id == assignment_id
+    last = session.scalar(select(func.max(AssignmentRouting.number)).where(for_assignment))
+    session.execute(
+        insert(AssignmentRouting).values(
+            assignment_id=assignment_id,
+            number=(last or 0) + 1,
+            at=database_now(session),
+            chosen=None if chosen is None else chosen.agent_id,
+            reason=reason,
+            candidates=json.dumps([candidate.to_dict() for candidate in candidates]),
+        )
     )
 
 
 def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
     """Return an assignment's routing decisions as the API represents them, oldest first."""
     rows = session.execute(
-        select(assignment_routing)
+        select(AssignmentRouting.__table__)
         .filter_by(assignment_id=assignment_id)
-        .order_by(assignment_routing.c.number)
+        .order_by(AssignmentRouting.number)
     )
     return [
         {
@@ -280,7 +281,7 @@ def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any
 
 def get_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
     """Return the agent that last had work with this sticky key, if any."""
-    query = select(assignment_sticky.c.agent_id).filter_by(
+    query = select(AssignmentSticky.agent_id).filter_by(
         project_id=project_id, sticky_hash=sticky_hash
     )
     return session.scalar(query)
@@ -291,7 +292,7 @@ def set_sticky_agent(
 ) -> None:
     """Record the agent that now has the work with this sticky key."""
     session.execute(
-        delete(assignment_sticky).filter_by(project_id=project_id, sticky_hash=sticky_hash)
+        delete(AssignmentSticky).filter_by(project_id=project_id, sticky_hash=sticky_hash)
     )
     row = {
         "project_id": project_id,
@@ -300,4 +301,4 @@ def set_sticky_agent(
         "last_used_at": database_now(session),
     }
     with retry_on_duplicate():  # A concurrent assignment may use the same key.
-        session.execute(insert(assignment_sticky), row)
+        session.execute(insert(AssignmentSticky), row)

@@ -10,16 +10,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from sqlalchemy.orm import Session
+
 from restante.coordination.assignments import list_open_assignments
 from restante.coordination.memory import StoredEntry
 from restante.coordination.memory_changes import get_revision_range, read_memory_page
+from restante.ids import Prefix, encode_id
 from restante.inbox.summary import refresh_summary
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, encode_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

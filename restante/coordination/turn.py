@@ -14,8 +14,11 @@ from dataclasses import dataclass
 from itertools import count
 from typing import TypeVar
 
+from sqlalchemy.orm import Session
+
 from restante import errors as engine_errors
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
+from restante.ids import Prefix, encode_id
 from restante.inbox.delays import delay_error
 from restante.inbox.leasing import settle
 from restante.inbox.leasing.ask import ask_and_wait
@@ -25,8 +28,6 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, load_recipients
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 T = TypeVar("T")
 TurnErrors = list[tuple[str, int, engine_errors.RestanteError]]

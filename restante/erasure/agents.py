@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import Column, ColumnElement, delete, func, or_, select, update
+from sqlalchemy import ColumnElement, delete, func, or_, select, update
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.operators import Administrator
@@ -21,29 +22,32 @@ from restante.audit.entries import Action
 from restante.erasure.copies import find_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, PublicIdProperty, encode_id
 from restante.inbox import rows
 from restante.inbox.cancel import cancel_for_removal
 from restante.inbox.reports import SERVER_PRODUCER
+from restante.models.a2a import A2ATask
+from restante.models.accounts import Client
+from restante.models.auth import Credential, DeviceAuthorization, Login
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import Callback, CallbackResponse, CallbackSecret
+from restante.models.coordination import Assignment, MemoryEntry, Room, RoomPost
+from restante.models.inbox import (
+    ArchivedEvent,
+    IdempotencyKey,
+    Inbox,
+    InboxEvent,
+    InboxOutage,
+    OrderingKey,
+    ScheduledEvent,
+    SupersedeKey,
+)
+from restante.models.schedules import Schedule
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import JobState, TriageAction, insert_job
 from restante.quarantine.runner import ScanProgress
 from restante.schedules.template import load_template
-from restante.session import Session
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id
-from restante.storage.tables import inbox as inbox_tables
-from restante.storage.tables.a2a import a2a_task
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import device_authorization, refresh_family
-from restante.storage.tables.coordination import (
-    assignment,
-    memory_entry,
-    room,
-    room_post,
-)
-from restante.storage.tables.quarantine import triage_job
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.webhooks import callback, callback_response, callback_secret
 
 SCAN_SIZE = 500
 """The number of events that one transaction examines."""
@@ -68,7 +72,7 @@ def start_agent_erasure(
             f"names an agent that is {agent.status}. Remove the agent first, then erase its data.",
         )
     job_id: bytes | None = session.scalar(
-        select(triage_job.c.job_id).filter_by(
+        select(BulkJob.job_id).filter_by(
             tenant_id=tenant_id,
             agent_id=agent.id,
             action=TriageAction.ERASE,
@@ -81,9 +85,9 @@ def start_agent_erasure(
                 select(func.count()).where(table.c.recipient_id == agent.id)
             ).scalar_one()
             for table in (
-                inbox_tables.scheduled_event,
-                inbox_tables.agent_inbox,
-                inbox_tables.archived_event,
+                ScheduledEvent.__table__,
+                InboxEvent.__table__,
+                ArchivedEvent.__table__,
             )
         )
         job_id = insert_job(
@@ -114,7 +118,9 @@ class _Batch:
 
     public_id = PublicIdProperty(Prefix.AGENT, "agent_id")
 
-    def next_keys(self, key: Column[Any], after: str, *where: ColumnElement[bool]) -> Sequence[Any]:
+    def next_keys(
+        self, key: QueryableAttribute[Any], after: str, *where: ColumnElement[bool]
+    ) -> Sequence[Any]:
         """Return the next values of a binary column, after the one whose hex digits are `after`."""
         query = select(key).where(key > bytes.fromhex(after), *where).order_by(key)
         return self.session.scalars(query.limit(self.limit)).all()
@@ -139,18 +145,18 @@ def erase_agent_batch(session: Session, job: Any, limit: int) -> ScanProgress:
 class _Segment(NamedTuple):
     """A part of an inbox's events, and the column that orders it."""
 
-    key: Column[Any]
+    key: QueryableAttribute[Any]
     where: tuple[ColumnElement[bool], ...] = ()
 
 
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
 _SEGMENTS = (
-    _Segment(inbox_tables.scheduled_event.c.event_id),
-    _Segment(inbox_tables.agent_inbox.c.sequence_number),
-    _Segment(inbox_tables.archived_event.c.sequence_number),
+    _Segment(ScheduledEvent.event_id),
+    _Segment(InboxEvent.sequence_number),
+    _Segment(ArchivedEvent.sequence_number),
     _Segment(
-        inbox_tables.archived_event.c.event_id,
-        (inbox_tables.archived_event.c.sequence_number.is_(None),),
+        ArchivedEvent.event_id,
+        (ArchivedEvent.sequence_number.is_(None),),
     ),
 )
 
@@ -190,7 +196,7 @@ def _erase_received_events(batch: _Batch, after: str) -> str | None:
     event_ids = [event_id for _, event_id in events]
     erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
     for event_id in event_ids:  # A later step deletes all of this inbox's ordering keys.
-        statement = update(inbox_tables.agent_inbox).filter_by(event_id=event_id)
+        statement = update(InboxEvent).filter_by(event_id=event_id)
         batch.session.execute(statement.values(key_hash=None))
     batch.erased = len(events)
     return events[-1][0] if events else None
@@ -200,11 +206,11 @@ def _erase_published_events(batch: _Batch, after: str) -> str | None:
     """Search the other inboxes. The position is an inbox, and a position in it unless it is done."""
     inbox_hex, _, within = after.partition(" ")
     recipient_ids = batch.next_keys(
-        inbox_tables.inbox.c.recipient_id,
+        Inbox.recipient_id,
         inbox_hex,
-        inbox_tables.inbox.c.tenant_id == batch.tenant_id,
-        inbox_tables.inbox.c.recipient_id != batch.agent_id,
-        inbox_tables.inbox.c.head + inbox_tables.inbox.c.scheduled_total > 0,
+        Inbox.tenant_id == batch.tenant_id,
+        Inbox.recipient_id != batch.agent_id,
+        Inbox.head + Inbox.scheduled_total > 0,
     )
     for recipient_id in [bytes.fromhex(inbox_hex)] if within else recipient_ids:
         if events := _list_events(batch.session, recipient_id, within, SCAN_SIZE):
@@ -235,10 +241,10 @@ def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -
 def _erase_assignments(batch: _Batch, after: str) -> str | None:
     """Erase the agent's assignments, including those that have no event."""
     ids = batch.next_keys(
-        assignment.c.assignment_id,
+        Assignment.assignment_id,
         after,
-        assignment.c.tenant_id == batch.tenant_id,
-        or_(assignment.c.created_by == batch.public_id, assignment.c.agent_id == batch.agent_id),
+        Assignment.tenant_id == batch.tenant_id,
+        or_(Assignment.created_by == batch.public_id, Assignment.agent_id == batch.agent_id),
     )
     erase(batch.session, batch.tenant_id, batch.actor, assignment_ids=ids)
     return _last_key(ids)
@@ -247,10 +253,10 @@ def _erase_assignments(batch: _Batch, after: str) -> str | None:
 def _erase_tasks(batch: _Batch, after: str) -> str | None:
     """Erase the agent's A2A tasks, including those that have outlived their events."""
     ids = batch.next_keys(
-        a2a_task.c.task_id,
+        A2ATask.task_id,
         after,
-        a2a_task.c.tenant_id == batch.tenant_id,
-        or_(a2a_task.c.caller_id == batch.agent_id, a2a_task.c.agent_id == batch.agent_id),
+        A2ATask.tenant_id == batch.tenant_id,
+        or_(A2ATask.caller_id == batch.agent_id, A2ATask.agent_id == batch.agent_id),
     )
     erase(batch.session, batch.tenant_id, batch.actor, task_ids=ids)
     return _last_key(ids)
@@ -258,12 +264,14 @@ def _erase_tasks(batch: _Batch, after: str) -> str | None:
 
 def _delete_schedules(batch: _Batch, after: str) -> str | None:
     """Delete the schedules that the agent created, or that publish to no other agent."""
-    ids = batch.next_keys(schedule.c.schedule_id, after, schedule.c.tenant_id == batch.tenant_id)
-    for row in batch.session.execute(select(schedule).where(schedule.c.schedule_id.in_(ids))).all():
+    ids = batch.next_keys(Schedule.schedule_id, after, Schedule.tenant_id == batch.tenant_id)
+    for row in batch.session.execute(
+        select(Schedule.__table__).where(Schedule.schedule_id.in_(ids))
+    ).all():
         if row.created_by == batch.public_id or {*load_template(row).recipients} == {
             batch.agent_id
         }:
-            batch.session.execute(delete(schedule).filter_by(schedule_id=row.schedule_id))
+            batch.session.execute(delete(Schedule).filter_by(schedule_id=row.schedule_id))
     return _last_key(ids)
 
 
@@ -271,27 +279,25 @@ def _delete_posts(batch: _Batch, after: str) -> str | None:
     """Delete the agent's room posts. The position is a room, and a post number unless it is done."""
     room_hex, _, number = after.partition(" ")
     if not number:
-        room_ids = batch.next_keys(room.c.room_id, room_hex, room.c.tenant_id == batch.tenant_id)
+        room_ids = batch.next_keys(Room.room_id, room_hex, Room.tenant_id == batch.tenant_id)
         if not room_ids:
             return None
         room_hex = room_ids[0].hex()
     posts = batch.session.execute(
-        select(room_post.c.number, room_post.c.post_id, room_post.c.author)
-        .where(
-            room_post.c.room_id == bytes.fromhex(room_hex), room_post.c.number > int(number or 0)
-        )
-        .order_by(room_post.c.number)
+        select(RoomPost.number, RoomPost.post_id, RoomPost.author)
+        .where(RoomPost.room_id == bytes.fromhex(room_hex), RoomPost.number > int(number or 0))
+        .order_by(RoomPost.number)
         .limit(SCAN_SIZE)
     ).all()
     own = [post for post in posts if post.author == batch.public_id][: batch.limit]
     for post in own:
-        batch.session.execute(delete(room_post).filter_by(post_id=post.post_id))
+        batch.session.execute(delete(RoomPost).filter_by(post_id=post.post_id))
     if len(own) == batch.limit:
         return f"{room_hex} {own[-1].number}"
     return f"{room_hex} {posts[-1].number}" if len(posts) == SCAN_SIZE else room_hex
 
 
-def _delete_rows(owner: Column[Any], batch: _Batch, after: str) -> str | None:
+def _delete_rows(owner: QueryableAttribute[Any], batch: _Batch, after: str) -> str | None:
     """Delete some of the rows whose column `owner` is the agent. The position counts the batches."""
     table = owner.table
     query = select(*table.primary_key).where(owner == batch.agent_id)
@@ -303,11 +309,11 @@ def _delete_rows(owner: Column[Any], batch: _Batch, after: str) -> str | None:
 
 def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
     """Erase the responses that were saved for the agent's retries. They can name memory keys."""
-    is_own = inbox_tables.idempotency_key.c.principal_id == batch.agent_id
-    hashes = batch.next_keys(inbox_tables.idempotency_key.c.key_hash, after, is_own)
+    is_own = IdempotencyKey.principal_id == batch.agent_id
+    hashes = batch.next_keys(IdempotencyKey.key_hash, after, is_own)
     batch.session.execute(
-        update(inbox_tables.idempotency_key)
-        .where(is_own, inbox_tables.idempotency_key.c.key_hash.in_(hashes))
+        update(IdempotencyKey)
+        .where(is_own, IdempotencyKey.key_hash.in_(hashes))
         .values(result_ids=b"null")
     )
     return _last_key(hashes)
@@ -317,10 +323,10 @@ def _erase_profile(batch: _Batch, _: str) -> None:
     """Erase the agent's description, its webhook addresses and the details of its logins."""
     agent_id = batch.agent_id
     for table, names in (
-        (principal, ("description", "capabilities")),
-        (credential, ("description",)),
-        (refresh_family, ("host", "user_agent", "address")),
-        (device_authorization, ("host", "user_agent", "address")),
+        (Client.__table__, ("description", "capabilities")),
+        (Credential.__table__, ("description",)),
+        (Login.__table__, ("host", "user_agent", "address")),
+        (DeviceAuthorization.__table__, ("host", "user_agent", "address")),
     ):
         statement = update(table).filter_by(principal_id=agent_id)
         batch.session.execute(statement.values(dict.fromkeys(names)))
@@ -328,15 +334,13 @@ def _erase_profile(batch: _Batch, _: str) -> None:
         ("status_reason", "challenge_certificate_names", "challenge_due_at", "due_at")
     )
     batch.session.execute(
-        update(callback)
+        update(Callback)
         .filter_by(agent_id=agent_id)
         .values(url=ERASED_URL, status="removed", **cleared)
     )
-    callback_ids = batch.session.scalars(
-        select(callback.c.callback_id).filter_by(agent_id=agent_id)
-    )
+    callback_ids = batch.session.scalars(select(Callback.callback_id).filter_by(agent_id=agent_id))
     for callback_id in callback_ids.all():
-        for table in (callback_secret, callback_response):
+        for table in (CallbackSecret.__table__, CallbackResponse.__table__):
             batch.session.execute(delete(table).filter_by(callback_id=callback_id))
 
 
@@ -353,10 +357,10 @@ _STEPS: dict[str, _Step] = {
     "assignments": _erase_assignments,
     "tasks": _erase_tasks,
     "posts": _delete_posts,
-    "memory": partial(_delete_rows, memory_entry.c.agent_id),
-    "ordering_keys": partial(_delete_rows, inbox_tables.ordering_key.c.recipient_id),
-    "supersede_keys": partial(_delete_rows, inbox_tables.supersede_key.c.recipient_id),
-    "outage": partial(_delete_rows, inbox_tables.inbox_outage.c.recipient_id),
+    "memory": partial(_delete_rows, MemoryEntry.agent_id),
+    "ordering_keys": partial(_delete_rows, OrderingKey.recipient_id),
+    "supersede_keys": partial(_delete_rows, SupersedeKey.recipient_id),
+    "outage": partial(_delete_rows, InboxOutage.recipient_id),
     "responses": _erase_saved_responses,
     "profile": _erase_profile,
 }

@@ -8,26 +8,26 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import orjson
-from sqlalchemy import Column, select
+from sqlalchemy import SQLColumnExpression, select
+from sqlalchemy.orm import Session
 
 from restante.a2a.tasks import lock_events
 from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import ordering, rows, timeline
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.reports import SERVER_PRODUCER, read_recipient
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.a2a import a2a_message, a2a_task
-from restante.storage.tables.coordination import assignment, assignment_event
-from restante.storage.tables.inbox import (
-    archived_event,
-    event_copy,
-    event_correlation,
-    kept_payload,
-    scheduled_event,
+from restante.models.a2a import A2AMessage, A2ATask
+from restante.models.coordination import Assignment, AssignmentEvent
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventCopy,
+    EventCorrelation,
+    KeptPayload,
+    ScheduledEvent,
 )
 from restante.storage.transaction import RetryTransaction
 
@@ -78,7 +78,9 @@ def find_orphaned_notices(
 
     Only a notice's payload still says who received the event. `recipient` is a public id.
     """
-    links = session.execute(select(event_copy).where(event_copy.c.event_id.in_(event_ids))).all()
+    links = session.execute(
+        select(EventCopy.__table__).where(EventCopy.event_id.in_(event_ids))
+    ).all()
     existing = {
         row.event_id for row in rows.iter_envelopes(session, [r.original_id for r in links])
     }
@@ -89,7 +91,7 @@ def find_orphaned_notices(
     for event_id, original_id in orphans.items():
         with suppress(NotFound):
             payload = rows.find_event(session, event_id).row.payload or session.scalar(
-                select(kept_payload.c.payload).filter_by(event_id=event_id)
+                select(KeptPayload.payload).filter_by(event_id=event_id)
             )
             if payload and read_recipient(payload) == recipient:
                 found[event_id] = original_id
@@ -106,8 +108,8 @@ def _find_copies(
     """Follow the links between events, assignments and tasks until they lead to nothing new."""
     copies = Copies(assignment_ids=set(assignment_ids), task_ids=set(task_ids))
     groups = (
-        (assignment_event.c.assignment_id, copies.assignment_ids),
-        (a2a_message.c.task_id, copies.task_ids),
+        (AssignmentEvent.assignment_id, copies.assignment_ids),
+        (A2AMessage.task_id, copies.task_ids),
     )
     wanted, seen = set(event_ids), set[bytes]()
     while True:
@@ -124,7 +126,7 @@ def _find_copies(
             copies.notices.pop(event_id, None)
         # A correction holds its original's data. A report does too, but erasing it is one-way.
         corrections = [event_id for event_id, event in added.items() if not _is_notice(event)]
-        wanted = _follow(session, event_copy.c.event_id, corrections, event_copy.c.original_id)
+        wanted = _follow(session, EventCopy.event_id, corrections, EventCopy.original_id)
         wanted |= _add_notices(session, copies, new_ids)
         wanted |= _find_questions(session, tenant_id, added.values())
         wanted |= timeline.list_questions(session, new_ids)
@@ -135,8 +137,8 @@ def _find_questions(
 ) -> set[bytes]:
     """Return the questions in which the listener of these events quotes a result or a tool call."""
     askers = {encode_id(Prefix.EVENT, e.event_id): e.recipient_id for e in events}
-    query = select(event_correlation.c.event_id).filter_by(tenant_id=tenant_id)
-    query = query.where(event_correlation.c.correlation_hash.in_(sorted(map(hash_key, askers))))
+    query = select(EventCorrelation.event_id).filter_by(tenant_id=tenant_id)
+    query = query.where(EventCorrelation.correlation_hash.in_(sorted(map(hash_key, askers))))
     correlated_ids = session.scalars(query).all()
     return {
         row.event_id
@@ -151,7 +153,7 @@ def _add_notices(session: Session, copies: Copies, original_ids: Collection[byte
     """Add the notices about these events and about those notices. Return the ids of other copies."""
     others: set[bytes] = set()
     while original_ids:
-        copy_ids = _follow(session, event_copy.c.original_id, original_ids, event_copy.c.event_id)
+        copy_ids = _follow(session, EventCopy.original_id, original_ids, EventCopy.event_id)
         found = _load(session, copy_ids - copies.events.keys() - copies.notices.keys())
         notices = {event_id: event for event_id, event in found.items() if _is_notice(event)}
         copies.notices |= notices
@@ -165,7 +167,10 @@ def _is_notice(event: rows.LocatedEvent) -> bool:
 
 
 def _follow(
-    session: Session, source: Column[Any], ids: Collection[bytes], target: Column[Any]
+    session: Session,
+    source: SQLColumnExpression[Any],
+    ids: Collection[bytes],
+    target: SQLColumnExpression[Any],
 ) -> set[bytes]:
     if not ids:
         return set()
@@ -194,10 +199,10 @@ def _lock(session: Session, copies: Copies) -> None:
     )
     lock_events(session, [event.event_id for event in in_inbox])
     for key, ids in (
-        (scheduled_event.c.event_id, [e.event_id for e in events if e.table == "scheduled_event"]),
-        (archived_event.c.event_id, [e.event_id for e in events if e.table == "archived_event"]),
-        (assignment.c.assignment_id, copies.assignment_ids),
-        (a2a_task.c.task_id, copies.task_ids),
+        (ScheduledEvent.event_id, [e.event_id for e in events if e.table == "scheduled_event"]),
+        (ArchivedEvent.event_id, [e.event_id for e in events if e.table == "archived_event"]),
+        (Assignment.assignment_id, copies.assignment_ids),
+        (A2ATask.task_id, copies.task_ids),
     ):
         # With a list of ids, the database may scan a small table and wait for other rows.
         for row_id in sorted(ids):

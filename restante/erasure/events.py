@@ -12,6 +12,7 @@ from typing import Any
 
 import orjson
 from sqlalchemy import case, delete, func, or_, select, update
+from sqlalchemy.orm import Session
 
 from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import TaskState
@@ -21,6 +22,7 @@ from restante.audit.entries import Action
 from restante.coordination.assignments import OPEN_STATES, AssignmentState
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import (
     asks,
     failures,
@@ -37,17 +39,26 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status, Trigger, effective_state
+from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.callbacks import CallbackResponse
+from restante.models.coordination import Assignment
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventContent,
+    EventCorrelation,
+    EventFailure,
+    EventHistory,
+    EventRun,
+    Inbox,
+    InboxOutage,
+    KeptPayload,
+    ScheduledEvent,
+)
+from restante.models.members import FormDraft
+from restante.models.questions import Answer
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables import inbox as inbox_tables
-from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
-from restante.storage.tables.accounts import form_draft
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.quarantine import event_failure, event_history, triage_item, triage_job
-from restante.storage.tables.questions import answer
-from restante.storage.tables.webhooks import callback_response
 
 ERASED = "erased"
 """The reason of a cancellation, in place of the text that a person gave."""
@@ -117,10 +128,10 @@ def erase(
     for event_id in erased:
         _erase_event(session, tenant_id, copies.events[event_id], actor)
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
-        statement = update(inbox_tables.inbox).filter_by(recipient_id=recipient_id)
-        session.execute(statement.values(erasures=inbox_tables.inbox.c.erasures + 1))
+        statement = update(Inbox).filter_by(recipient_id=recipient_id)
+        session.execute(statement.values(erasures=Inbox.erasures + 1))
         # The reason of an outage can quote any event of the inbox.
-        statement = update(inbox_tables.inbox_outage).filter_by(recipient_id=recipient_id)
+        statement = update(InboxOutage).filter_by(recipient_id=recipient_id)
         session.execute(statement.values(reason=None))
     return erased
 
@@ -129,7 +140,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
     event_id = event.event_id
     _erase_content(session, event, payload=None)
     asks.erase_question(session, event)
-    session.execute(delete(answer).filter_by(event_id=event_id))
+    session.execute(delete(Answer).filter_by(event_id=event_id))
     if event.state not in FINAL_STATES:
         locked = locks.lock_by_id(session, [event_id])
         transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
@@ -142,7 +153,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
             rows.primary_key(event.row),
         )
     lapses.delete_lapses(session, [event_id])
-    session.execute(delete(event_failure).filter_by(event_id=event_id))
+    session.execute(delete(EventFailure).filter_by(event_id=event_id))
     _erase_amendments(session, tenant_id, event_id)
     if not timeline.is_erased(session, event_id):
         generation = getattr(event.row, "claim_generation", 0)
@@ -160,7 +171,7 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
     _erase_content(session, notice, payload=payload)
     signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
     session.execute(
-        update(event_failure)
+        update(EventFailure)
         .filter_by(event_id=notice.event_id)
         .values(
             code=ERASED, message=_ERASED_FAILURE.message, failure_signature=signature, trace=None
@@ -169,7 +180,7 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
 
 
 _ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
-_QUESTION_ID = case((event_history.c.kind == TimelineKind.ASKED, event_history.c.reason))
+_QUESTION_ID = case((EventHistory.kind == TimelineKind.ASKED, EventHistory.reason))
 
 
 def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes | None) -> None:
@@ -178,32 +189,32 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
     values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
     if event.table == "scheduled_event":
         values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
-        statement = update(inbox_tables.scheduled_event).filter_by(event_id=event_id)
+        statement = update(ScheduledEvent).filter_by(event_id=event_id)
     else:
         values |= {"result": None, "progress": None}
         statement = (
-            update(inbox_tables.archived_event).filter_by(event_id=event_id)
+            update(ArchivedEvent).filter_by(event_id=event_id)
             if event.table == "archived_event"
-            else update(inbox_tables.event_content).filter_by(
+            else update(EventContent).filter_by(
                 recipient_id=event.recipient_id, sequence_number=event.sequence_number
             )
         )
     if event.table == "agent_inbox":
         values |= {"question": None, "answer": None}
     session.execute(statement.values(values))
-    session.execute(delete(inbox_tables.kept_payload).filter_by(event_id=event_id))
-    session.execute(delete(inbox_tables.event_run).filter_by(event_id=event_id))
-    session.execute(delete(callback_response).filter_by(event_id=event_id))
-    session.execute(delete(inbox_tables.event_correlation).filter_by(event_id=event_id))
+    session.execute(delete(KeptPayload).filter_by(event_id=event_id))
+    session.execute(delete(EventRun).filter_by(event_id=event_id))
+    session.execute(delete(CallbackResponse).filter_by(event_id=event_id))
+    session.execute(delete(EventCorrelation).filter_by(event_id=event_id))
     session.execute(
-        update(event_history)
+        update(EventHistory)
         .where(
-            event_history.c.event_id == event_id,
-            or_(event_history.c.reason.is_(None), event_history.c.reason != ERASED),
+            EventHistory.event_id == event_id,
+            or_(EventHistory.reason.is_(None), EventHistory.reason != ERASED),
         )
         .values(reason=_QUESTION_ID, consumer=None)
     )
-    session.execute(update(event_history).filter_by(event_id=event_id).values(reference=None))
+    session.execute(update(EventHistory).filter_by(event_id=event_id).values(reference=None))
 
 
 def _erase_envelope(stored: bytes) -> bytes:
@@ -217,26 +228,26 @@ def _erase_envelope(stored: bytes) -> bytes:
 
 def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> None:
     """Delete the edited payloads of an event from unfinished jobs and console forms."""
-    in_job = select(triage_item.c.job_id).where(
-        triage_item.c.job_id == triage_job.c.job_id, triage_item.c.event_id == event_id
+    in_job = select(BulkJobItem.job_id).where(
+        BulkJobItem.job_id == BulkJob.job_id, BulkJobItem.event_id == event_id
     )
-    jobs = select(triage_job.c.job_id).where(
-        triage_job.c.tenant_id == tenant_id,
-        triage_job.c.amended_payload.is_not(None),
+    jobs = select(BulkJob.job_id).where(
+        BulkJob.tenant_id == tenant_id,
+        BulkJob.amended_payload.is_not(None),
         # An amend job has one event. Once that is processed, the job needs no payload.
-        or_(in_job.exists(), triage_job.c.done + triage_job.c.skipped > 0),
+        or_(in_job.exists(), BulkJob.done + BulkJob.skipped > 0),
     )
     for job_id in session.scalars(jobs).all():
-        session.execute(update(triage_job).filter_by(job_id=job_id).values(amended_payload=None))
+        session.execute(update(BulkJob).filter_by(job_id=job_id).values(amended_payload=None))
     public_id = encode_id(Prefix.EVENT, event_id)
-    drafts = select(form_draft.c.draft_id).where(
+    drafts = select(FormDraft.draft_id).where(
         or_(
-            func.instr(form_draft.c.action, public_id) > 0,
-            func.instr(form_draft.c.fields, public_id.encode()) > 0,
+            func.instr(FormDraft.action, public_id) > 0,
+            func.instr(FormDraft.fields, public_id.encode()) > 0,
         )
     )
     for draft_id in session.scalars(drafts).all():
-        session.execute(delete(form_draft).filter_by(draft_id=draft_id))
+        session.execute(delete(FormDraft).filter_by(draft_id=draft_id))
 
 
 def _erase_assignment(session: Session, assignment_id: bytes) -> None:
@@ -245,7 +256,7 @@ def _erase_assignment(session: Session, assignment_id: bytes) -> None:
     if row is None:
         return
     session.execute(
-        update(assignment)
+        update(Assignment)
         .filter_by(assignment_id=assignment_id)
         .values(
             envelope=_erase_envelope(row.envelope),
@@ -269,12 +280,12 @@ def _erase_task(session: Session, task_id: bytes) -> None:
         writer.set_status(TaskState.CANCELED)
         writer.save()
     context_id = encode_id(Prefix.CONTEXT, task_id)
-    session.execute(update(a2a_message).filter_by(task_id=task_id).values(is_open=False))
-    in_task = a2a_entry.c.task_id == task_id
-    session.execute(delete(a2a_entry).where(in_task, a2a_entry.c.kind != EntryKind.STATUS.value))
-    session.execute(update(a2a_entry).where(in_task).values(body=None))
+    session.execute(update(A2AMessage).filter_by(task_id=task_id).values(is_open=False))
+    in_task = A2AEntry.task_id == task_id
+    session.execute(delete(A2AEntry).where(in_task, A2AEntry.kind != EntryKind.STATUS.value))
+    session.execute(update(A2AEntry).where(in_task).values(body=None))
     session.execute(
-        update(a2a_task)
+        update(A2ATask)
         .filter_by(task_id=task_id)
         .values(context_id=context_id.encode(), context_hash=hash_key(context_id), stored_bytes=0)
     )

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TypedDict
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.questions import answer
+from restante.ids import Prefix, encode_id
+from restante.models.questions import Answer
 
 
 class AnsweredBy(TypedDict):
@@ -25,6 +25,6 @@ def build_answered_by(operator_id: bytes, email: str) -> AnsweredBy:
 
 def load_answered_by(session: Session, event_id: bytes) -> AnsweredBy | None:
     """Return the person who answered an event, or None if no person did or the event was erased."""
-    query = select(answer.c.operator_id, answer.c.email).filter_by(event_id=event_id)
+    query = select(Answer.operator_id, Answer.email).filter_by(event_id=event_id)
     row = session.execute(query).first()
     return None if row is None else build_answered_by(row.operator_id, row.email)

@@ -9,31 +9,32 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from sqlalchemy import delete, select
+from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.session import Session
-from restante.storage.clock import database_now
-from restante.storage.tables.inbox import (
-    archived_event,
-    event_copy,
-    event_correlation,
-    event_run,
-    kept_payload,
-    lease_lapse,
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventCopy,
+    EventCorrelation,
+    EventFailure,
+    EventHistory,
+    EventRun,
+    KeptPayload,
+    LeaseLapse,
 )
-from restante.storage.tables.quarantine import event_failure, event_history
-from restante.storage.tables.questions import answer
+from restante.models.questions import Answer
+from restante.storage.clock import database_now
 
 BATCH_SIZE = 200
 SIDE_TABLES = (
-    event_failure,
-    event_history,
-    event_correlation,
-    event_copy,
-    event_run,
-    kept_payload,
-    answer,
-    lease_lapse,
+    EventFailure.__table__,
+    EventHistory.__table__,
+    EventCorrelation.__table__,
+    EventCopy.__table__,
+    EventRun.__table__,
+    KeptPayload.__table__,
+    Answer.__table__,
+    LeaseLapse.__table__,
 )
 """The tables whose rows are deleted together with their archived event."""
 
@@ -42,16 +43,16 @@ def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
     """Delete one batch of old archived events of these inboxes, and return how many."""
     cutoff = database_now(session) - timedelta(seconds=context(session).limits.archive_seconds)
     event_ids = session.scalars(
-        select(archived_event.c.event_id)
+        select(ArchivedEvent.event_id)
         .where(
-            archived_event.c.recipient_id.in_(recipient_ids),
-            archived_event.c.archived_at < cutoff,
+            ArchivedEvent.recipient_id.in_(recipient_ids),
+            ArchivedEvent.archived_at < cutoff,
         )
-        .order_by(archived_event.c.recipient_id, archived_event.c.archived_at)
+        .order_by(ArchivedEvent.recipient_id, ArchivedEvent.archived_at)
         .limit(BATCH_SIZE)
     ).all()
     if event_ids:
         # The event goes first. That waits for a transaction that is adding to its side tables.
-        for table in (archived_event, *SIDE_TABLES):
+        for table in (ArchivedEvent.__table__, *SIDE_TABLES):
             session.execute(delete(table).where(table.c.event_id.in_(sorted(event_ids))))
     return len(event_ids)

@@ -13,16 +13,16 @@ from __future__ import annotations
 
 import orjson
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import locks, rows
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.reports import parse_without_result
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.inbox import agent_inbox, event_content
+from restante.models.inbox import EventContent, InboxEvent
+from restante.models.types import not_null
 from restante.storage.transaction import MAX_ATTEMPTS, retry_count
-from restante.storage.types import not_null
 
 
 def lock_asker(session: Session, question_id: bytes, envelope: bytes) -> LockedEvent | None:
@@ -34,9 +34,7 @@ def lock_asker(session: Session, question_id: bytes, envelope: bytes) -> LockedE
     if not (asker_id := decode_id(Prefix.EVENT, orjson.loads(envelope)["causation_id"] or "")):
         return None
     query = rows.select_by_event_id(*locks.LOCATION_COLUMNS)
-    query = query.where(
-        agent_inbox.c.event_id == asker_id, agent_inbox.c.question_id == question_id
-    )
+    query = query.where(InboxEvent.event_id == asker_id, InboxEvent.question_id == question_id)
     nowait = retry_count(session) < MAX_ATTEMPTS - 2
     found = session.execute(query.with_for_update(nowait=nowait)).all()
     return locks.lock_rows(session, found).get(asker_id)
@@ -76,4 +74,4 @@ def erase_question(session: Session, question: rows.LocatedEvent) -> None:
 
 def _update_content(session: Session, asker: rows.EventPosition, **values: bytes | None) -> None:
     position = {"recipient_id": asker.recipient_id, "sequence_number": asker.sequence_number}
-    session.execute(update(event_content).filter_by(**position).values(values))
+    session.execute(update(EventContent).filter_by(**position).values(values))

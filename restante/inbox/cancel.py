@@ -11,25 +11,25 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from datetime import datetime
-from typing import Any
 
 import orjson
-from sqlalchemy import Select, or_, select, union_all
+from sqlalchemy import or_, select, union_all
+from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import indexes, lapses, locks, rows, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
+from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent
+from restante.models.types import AnySelect
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables import inbox as inbox_tables
 
 
 def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> str:
@@ -84,22 +84,22 @@ def cancel_waiting(
     return [change.row.event_id for change in changes]
 
 
-def select_unsettled(recipient_id: bytes, now: datetime) -> list[Select[Any]]:
+def select_unsettled(recipient_id: bytes, now: datetime) -> list[AnySelect]:
     """Select the ids of an inbox's claimed, pending and scheduled events, with one query for each.
 
     A scheduled event that has expired is left out, because only its timer can end it.
     """
     pending = indexes.select_in_states(*lifecycle.PENDING_STATES).join(
-        inbox_tables.agent_inbox, indexes.is_event_of(inbox_tables.queue_entry)
+        InboxEvent, indexes.is_event_of(QueueEntry.__table__)
     )
-    event_id, scheduled = inbox_tables.agent_inbox.c.event_id, inbox_tables.scheduled_event.c
+    event_id, scheduled = InboxEvent.event_id, ScheduledEvent
     return [
-        indexes.select_events(inbox_tables.lease_entry, event_id).where(
-            inbox_tables.lease_entry.c.recipient_id == recipient_id
+        indexes.select_events(LeaseEntry.__table__, event_id).where(
+            LeaseEntry.recipient_id == recipient_id
         ),
         pending.with_only_columns(event_id)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .where(inbox_tables.inbox.c.recipient_id == recipient_id),
+        .where(Inbox.recipient_id == recipient_id),
         select(scheduled.event_id).where(
             scheduled.recipient_id == recipient_id,
             scheduled.due_at.is_not(None),
@@ -143,9 +143,7 @@ def check_visible(
     project for which it has one of the given scope actions.
     """
     tenant_id = session.execute(
-        select(inbox_tables.inbox.c.tenant_id).where(
-            inbox_tables.inbox.c.recipient_id == event.recipient_id
-        )
+        select(Inbox.tenant_id).where(Inbox.recipient_id == event.recipient_id)
     )
     if tenant_id.scalar() != actor.tenant_id:
         raise NotFound

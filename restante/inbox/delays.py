@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from sqlalchemy.orm import Session
+
 from restante.context import context
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.publication import Publication
-from restante.session import Session
 from restante.storage.clock import format_timestamp
 
 

@@ -7,21 +7,20 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import locks, rows, timeline, timers, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import State, Trigger, effective_state
+from restante.models.inbox import EventFailure, InboxEvent, ScheduledEvent
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.inbox import agent_inbox, scheduled_event
-from restante.storage.tables.quarantine import event_failure
 
 
 class FailedClaim(NamedTuple):
@@ -75,7 +74,7 @@ def load_failed_claims(
     session: Session, agent: Client, event_ids: Collection[str]
 ) -> dict[str, FailedClaim]:
     """Return, by public id, the errors of those of an agent's events whose latest claim failed."""
-    event, failure = agent_inbox.c, event_failure.c
+    event, failure = InboxEvent, EventFailure
     columns = (
         event.event_id,
         event.claim_generation,
@@ -85,7 +84,7 @@ def load_failed_claims(
     )
     found = session.execute(
         rows.select_by_event_id(*columns)
-        .join_from(agent_inbox, event_failure, failure.event_id == event.event_id)
+        .join_from(InboxEvent, EventFailure, failure.event_id == event.event_id)
         .where(
             event.event_id.in_([decode_id(Prefix.EVENT, public_id) for public_id in event_ids]),
             failure.recipient_id == agent.id,
@@ -128,20 +127,20 @@ def deliver_scheduled(session: Session, recipient_ids: tuple[bytes, ...], until:
     """Move the events that are scheduled for exactly `until` to their inboxes."""
     for recipient_id in lock_inboxes(session, recipient_ids):
         due_at = min(until, database_now(session))
-        delayed = update(scheduled_event).filter_by(recipient_id=recipient_id, due_at=until)
+        delayed = update(ScheduledEvent).filter_by(recipient_id=recipient_id, due_at=until)
         session.execute(delayed.values(available_at=due_at, due_at=due_at))
         timers.run_due(session, recipient_id)
 
 
 def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
     """Lock the inbox and then the scheduled event, as the timers do, and make the event due."""
-    is_event = scheduled_event.c.event_id == event.event_id
+    is_event = ScheduledEvent.event_id == event.event_id
     lock_inboxes(session, [event.recipient_id])
-    due_at = session.scalar(select(scheduled_event.c.due_at).where(is_event).with_for_update())
+    due_at = session.scalar(select(ScheduledEvent.due_at).where(is_event).with_for_update())
     now = database_now(session)
     if due_at is None or due_at <= now:
         return False
-    session.execute(update(scheduled_event).where(is_event).values(available_at=now, due_at=now))
+    session.execute(update(ScheduledEvent).where(is_event).values(available_at=now, due_at=now))
     timers.run_due(session, event.recipient_id)
     return True
 

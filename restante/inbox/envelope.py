@@ -14,11 +14,11 @@ from functools import lru_cache
 from typing import Protocol
 
 import orjson
-from sqlalchemy import ColumnElement, func
+from sqlalchemy import ColumnElement, SQLColumnExpression, func
 
+from restante.ids import Prefix
 from restante.lifecycle import STATUS_BY_STATE, State
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix
 
 
 class SerializableEventRow(Protocol):
@@ -104,7 +104,7 @@ def read_type_and_sender(envelope: bytes) -> tuple[str, str]:
     return fields["type"], producer["name"] or producer["id"] or producer["kind"]
 
 
-def has_field(envelope: ColumnElement[bytes], name: str, value: str) -> ColumnElement[bool]:
+def has_field(envelope: SQLColumnExpression[bytes], name: str, value: str) -> ColumnElement[bool]:
     """Return the SQL condition that a stored envelope has a field with exactly this value.
 
     The field may be nested, like the producer's `name`. Quotes inside values are escaped, so no

@@ -6,16 +6,16 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import rows
 from restante.inbox.envelope import EventOptions
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

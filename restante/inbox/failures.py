@@ -11,18 +11,19 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, case, delete, select, update
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, encode_id
 from restante.inbox.error_masks import mask_ids, mask_variables
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.timeline import MAY_HAVE_HAD_EFFECT, TimelineEntry, TimelineKind, add_entries
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import FINAL_STATES, RELEASE_LOOP, LockedEvent, State
-from restante.session import Session
+from restante.models.inbox import EventFailure
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import insert_many
 from restante.storage.lookups import find_tenant_ids
-from restante.storage.tables.quarantine import event_failure
 
 MAX_MESSAGE_LENGTH = 2_000
 MAX_CODE_LENGTH = 128
@@ -138,7 +139,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
         if quarantine_reason:
             source = MetricSource(event.recipient_id, event.project_id, now)
             record_metric(session, EngineMetric.QUARANTINED, quarantine_reason, source=source)
-    session.insert_many(event_failure, inserted)
+    insert_many(session, EventFailure, inserted)
     if updated:
         session.execute(_UPDATE_FAILURE, updated)
 
@@ -148,7 +149,7 @@ def save_late_failure(
 ) -> None:
     """Save the failure of a run that had lost its lease. In quarantine, it replaces only a lapse."""
     if event.state == State.QUARANTINED:
-        lapse = update(event_failure).filter_by(event_id=event.event_id, code=LEASE_EXPIRED.code)
+        lapse = update(EventFailure).filter_by(event_id=event.event_id, code=LEASE_EXPIRED.code)
         session.execute(lapse.values(_build_columns(event, failure, now)))
     elif event.state not in FINAL_STATES:
         attempt = event.attempts - (event.state == State.CLAIMED)
@@ -191,7 +192,7 @@ def delete_lapse_failure(session: Session, event_id: bytes, failed_at: datetime)
     The row stays if it also records that the event is in quarantine or has been replaced.
     """
     session.execute(
-        delete(event_failure).filter_by(
+        delete(EventFailure).filter_by(
             event_id=event_id,
             code=LEASE_EXPIRED.code,
             failed_at=failed_at,
@@ -208,7 +209,7 @@ def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) ->
 
 def get_superseded_by(session: Session, event_id: bytes) -> bytes | None:
     """Return the id of the event that replaced this one, or None."""
-    query = select(event_failure.c.superseded_by).filter_by(event_id=event_id)
+    query = select(EventFailure.superseded_by).filter_by(event_id=event_id)
     return session.scalar(query)
 
 
@@ -241,17 +242,23 @@ def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
 
 
 OVERALL_OUTCOME = case(
-    (event_failure.c.outcome != FailureOutcome.NONE.value, event_failure.c.outcome),
+    (EventFailure.outcome != FailureOutcome.NONE.value, EventFailure.outcome),
     (MAY_HAVE_HAD_EFFECT, "earlier"),
-    else_=event_failure.c.outcome,
+    else_=EventFailure.outcome,
 )
 """The last failure's outcome, or `earlier` if only an earlier attempt may have had an effect."""
 
 _LAST_FAILURE = select(
-    *event_failure.c["code", "message", "outcome", "failed_at", "attempt"],
-    *event_failure.c["quarantine_reason", "failure_signature", "superseded_by"],
-).where(event_failure.c.event_id == bindparam("event"))
-_FIND_FAILURES = select(event_failure.c.event_id).where(
-    event_failure.c.event_id.in_(bindparam("events", expanding=True))
+    EventFailure.code,
+    EventFailure.message,
+    EventFailure.outcome,
+    EventFailure.failed_at,
+    EventFailure.attempt,
+    EventFailure.quarantine_reason,
+    EventFailure.failure_signature,
+    EventFailure.superseded_by,
+).where(EventFailure.event_id == bindparam("event"))
+_FIND_FAILURES = select(EventFailure.event_id).where(
+    EventFailure.event_id.in_(bindparam("events", expanding=True))
 )
-_UPDATE_FAILURE = update(event_failure).where(event_failure.c.event_id == bindparam("event"))
+_UPDATE_FAILURE = update(EventFailure).where(EventFailure.event_id == bindparam("event"))

@@ -25,12 +25,13 @@ from datetime import datetime
 from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, FromClause, Select, select
+from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
-from restante.session import Session
+from restante.models.accounts import Project
+from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, TimerEntry
+from restante.models.types import AnySelect
 from restante.storage.statements import BulkDelete, BulkInsert
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, queue_entry, timer_entry
 
 _CLAIMED = State.CLAIMED.value
 _WITHOUT_QUEUE_ENTRY = frozenset({State.CLAIMED, State.COMPLETED})
@@ -105,12 +106,12 @@ def _insert_entries(session: Session, events: Collection[Placement]) -> None:
 
 def is_event_of(entries: FromClause) -> ColumnElement[bool]:
     """Build the condition that joins `agent_inbox` to a table of entries."""
-    return (agent_inbox.c.recipient_id == entries.c.recipient_id) & (
-        agent_inbox.c.sequence_number == entries.c.sequence_number
+    return (InboxEvent.recipient_id == entries.c.recipient_id) & (
+        InboxEvent.sequence_number == entries.c.sequence_number
     )
 
 
-def select_events(entries: FromClause, *columns: Any) -> Select[Any]:
+def select_events(entries: FromClause, *columns: Any) -> AnySelect:
     """Select from a table of entries, joined with the row of each entry's event.
 
     The hints make the database start from the entries. It would otherwise sometimes scan the
@@ -119,8 +120,8 @@ def select_events(entries: FromClause, *columns: Any) -> Select[Any]:
     return (
         select(*columns)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
-        .join_from(entries, agent_inbox, is_event_of(entries))
+        .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
+        .join_from(entries, InboxEvent, is_event_of(entries))
     )
 
 
@@ -131,15 +132,15 @@ def select_in_states(*states: State) -> Select[int]:
     match by equality.
     """
     return (
-        select(queue_entry.c.sequence_number)
-        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
-        .select_from(inbox)
-        .join(project, project.c.tenant_id == inbox.c.tenant_id)
+        select(QueueEntry.sequence_number)
+        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+        .select_from(Inbox)
+        .join(Project, Project.tenant_id == Inbox.tenant_id)
         .join(
-            queue_entry,
-            (queue_entry.c.recipient_id == inbox.c.recipient_id)
-            & (queue_entry.c.project_id == project.c.project_id)
-            & queue_entry.c.state.in_([state.value for state in states]),
+            QueueEntry,
+            (QueueEntry.recipient_id == Inbox.recipient_id)
+            & (QueueEntry.project_id == Project.project_id)
+            & QueueEntry.state.in_([state.value for state in states]),
         )
     )
 
@@ -160,9 +161,9 @@ def _timer_keys(events: Iterable[Placement]) -> list[tuple[Any, ...]]:
     ]
 
 
-_INSERT_QUEUED = BulkInsert(queue_entry, *queue_entry.c.keys())
-_INSERT_LEASES = BulkInsert(lease_entry, *lease_entry.c.keys())
-_INSERT_TIMERS = BulkInsert(timer_entry, *timer_entry.c.keys())
-_DELETE_QUEUED = BulkDelete(queue_entry)
-_DELETE_LEASES = BulkDelete(lease_entry)
-_DELETE_TIMERS = BulkDelete(timer_entry)
+_INSERT_QUEUED = BulkInsert(QueueEntry, *QueueEntry.__table__.c.keys())
+_INSERT_LEASES = BulkInsert(LeaseEntry, *LeaseEntry.__table__.c.keys())
+_INSERT_TIMERS = BulkInsert(TimerEntry, *TimerEntry.__table__.c.keys())
+_DELETE_QUEUED = BulkDelete(QueueEntry)
+_DELETE_LEASES = BulkDelete(LeaseEntry)
+_DELETE_TIMERS = BulkDelete(TimerEntry)

@@ -11,17 +11,17 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 
 from sqlalchemy import bindparam, insert, select
+from sqlalchemy.orm import Session
 
 from restante.inbox.rows import IS_LISTED, join_content, select_by_pk
 from restante.lifecycle import LockedEvent
+from restante.models.inbox import EventContent, InboxEvent, KeptPayload
+from restante.models.types import Instant
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.rendering import as_range
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, kept_payload
-from restante.storage.types import Instant
 
 
 def keep_payloads(
@@ -40,20 +40,20 @@ def keep_payloads(
 
 def load_kept_payload(session: Session, event_id: bytes) -> bytes | None:
     """Return a completed event's payload, or None if it was not kept or its time has passed."""
-    query = select(kept_payload.c.payload).where(
-        kept_payload.c.event_id == event_id, kept_payload.c.expires_at > database_now(session)
+    query = select(KeptPayload.payload).where(
+        KeptPayload.event_id == event_id, KeptPayload.expires_at > database_now(session)
     )
     return session.scalar(query)
 
 
 _KEEP = CompiledStatement(
-    insert(kept_payload).from_select(
+    insert(KeptPayload).from_select(
         ["event_id", "recipient_id", "payload", "expires_at"],
         join_content(
             select_by_pk(
-                agent_inbox.c.event_id,
-                agent_inbox.c.recipient_id,
-                event_content.c.payload,
+                InboxEvent.event_id,
+                InboxEvent.recipient_id,
+                EventContent.payload,
                 bindparam("until", type_=Instant),
             )
         ).where(*IS_LISTED),

@@ -17,14 +17,14 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from sqlalchemy import delete, func, select, update
+from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS
 from restante.inbox.timeline import TimelineKind
 from restante.lifecycle import LockedEvent
-from restante.session import Session
-from restante.storage.tables.inbox import lease_lapse
-from restante.storage.tables.quarantine import event_history
-from restante.storage.types import not_null
+from restante.models.inbox import EventHistory, LeaseLapse
+from restante.models.types import not_null
+from restante.storage.loading import change_rows, insert_many
 
 REPORT_DELAY = timedelta(days=1)
 BATCH_SIZE = 200
@@ -70,31 +70,31 @@ def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now
         for row, is_reported_later in events
         if can_resume(row)
     ]
-    session.insert_many(lease_lapse, values)
+    insert_many(session, LeaseLapse, values)
 
 
 def list_lapses(session: Session, recipient_id: bytes, claim_ref: bytes) -> list[Lapse]:
     """Return the lapses of one claim whose attempts have not been returned."""
-    query = select(lease_lapse).filter_by(recipient_id=recipient_id, claim_ref=claim_ref)
+    query = select(LeaseLapse.__table__).filter_by(recipient_id=recipient_id, claim_ref=claim_ref)
     return sorted(Lapse(*row) for row in session.execute(query.filter_by(returned=False)))
 
 
 def count_returned(session: Session, event_id: bytes) -> int:
     """Return how many attempts an event has got back without a new lease since its last redrive."""
-    query = select(func.count()).select_from(lease_lapse)
+    query = select(func.count()).select_from(LeaseLapse)
     return session.scalar(query.filter_by(event_id=event_id, returned=True)) or 0
 
 
 def close_lapse(session: Session, lapse: Lapse, *, is_counted: bool = False) -> None:
     """Delete a lapse whose holder has come back, or keep it for `count_returned`."""
-    statement = update(lease_lapse).values(returned=True) if is_counted else delete(lease_lapse)
+    statement = update(LeaseLapse).values(returned=True) if is_counted else delete(LeaseLapse)
     session.execute(statement.filter_by(event_id=lapse.event_id, generation=lapse.generation))
 
 
 def delete_lapses(session: Session, event_ids: Collection[bytes]) -> None:
     """Delete all lapses of these events."""
     if event_ids:
-        session.execute(delete(lease_lapse).where(lease_lapse.c.event_id.in_(sorted(event_ids))))
+        session.execute(delete(LeaseLapse).where(LeaseLapse.event_id.in_(sorted(event_ids))))
 
 
 def is_unreported(session: Session, event_id: bytes) -> bool:
@@ -104,13 +104,13 @@ def is_unreported(session: Session, event_id: bytes) -> bool:
 
 def mark_reported(session: Session, event_id: bytes) -> bool:
     """Record that an event's quarantine is being reported. Return False if it already was."""
-    statement = update(lease_lapse).filter_by(event_id=event_id).where(_IS_UNREPORTED)
-    return bool(session.execute(statement.values(report_at=None)).rowcount)
+    statement = update(LeaseLapse).filter_by(event_id=event_id).where(_IS_UNREPORTED)
+    return bool(change_rows(session, statement.values(report_at=None)))
 
 
 def find_overdue(session: Session, now: datetime) -> Sequence[bytes]:
     """Return the ids of one batch of events whose quarantine is due to be reported."""
-    query = _UNREPORTED.where(lease_lapse.c.report_at <= now).order_by(lease_lapse.c.report_at)
+    query = _UNREPORTED.where(LeaseLapse.report_at <= now).order_by(LeaseLapse.report_at)
     return session.scalars(query).all()
 
 
@@ -121,14 +121,14 @@ def find_unreported(
     query = _UNREPORTED.filter_by(recipient_id=recipient_id)
     if consumer is None:
         return session.scalars(query).all()
-    entry = select(event_history).filter_by(
-        event_id=lease_lapse.c.event_id,
-        generation=lease_lapse.c.generation,
+    entry = select(EventHistory.__table__).filter_by(
+        event_id=LeaseLapse.event_id,
+        generation=LeaseLapse.generation,
         kind=TimelineKind.LEASE_EXPIRED,
         consumer=consumer,
     )
     return session.scalars(query.where(entry.exists())).all()
 
 
-_IS_UNREPORTED = lease_lapse.c.report_at.is_not(None)
-_UNREPORTED = select(lease_lapse.c.event_id).where(_IS_UNREPORTED).limit(BATCH_SIZE)
+_IS_UNREPORTED = LeaseLapse.report_at.is_not(None)
+_UNREPORTED = select(LeaseLapse.event_id).where(_IS_UNREPORTED).limit(BATCH_SIZE)

@@ -12,15 +12,15 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple, cast
 
-from sqlalchemy import ColumnElement, bindparam, literal, null, select
+from sqlalchemy import SQLColumnExpression, bindparam, literal, null, select
+from sqlalchemy.orm import Session
 
 from restante.inbox import ordering, rows
 from restante.lifecycle import LockedEvent, State
-from restante.session import Session
+from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.storage.application import JoinedTransaction
 from restante.storage.clock import database_now, utc_now
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 
 _MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.
 
@@ -42,11 +42,11 @@ class LockedEvents(NamedTuple):
 
 
 LOCATION_COLUMNS = (
-    agent_inbox.c.recipient_id,
-    agent_inbox.c.sequence_number,
-    agent_inbox.c.event_id,
-    agent_inbox.c.project_id,
-    agent_inbox.c.key_hash,
+    InboxEvent.recipient_id,
+    InboxEvent.sequence_number,
+    InboxEvent.event_id,
+    InboxEvent.project_id,
+    InboxEvent.key_hash,
 )
 """The columns that are needed to lock an event. They can be read without a lock."""
 
@@ -138,9 +138,14 @@ def narrow_row(*fields: str, **known: Any) -> type[LockedEvent]:
     return type("NarrowRow", (selected,), {"__slots__": (), **known})
 
 
-def columns_of(row_type: type[LockedEvent], **replaced: Any) -> list[ColumnElement[Any]]:
+def columns_of(row_type: type[LockedEvent], **replaced: Any) -> list[SQLColumnExpression[Any]]:
     """Return the columns to select for a row type. `replaced` gives other expressions for some."""
-    columns = {**event_content.c, **agent_inbox.c, "read_at": utc_now(), **replaced}
+    columns = {
+        **EventContent.__table__.c,
+        **InboxEvent.__table__.c,
+        "read_at": utc_now(),
+        **replaced,
+    }
     return [columns[name].label(name) for name in row_type._fields]
 
 
@@ -156,40 +161,38 @@ def _split_by_inbox(events: Iterable[Any]) -> list[dict[str, Any]]:
     ]
 
 
-_HAS_ID = agent_inbox.c.event_id.in_(bindparam("events", expanding=True))
+_HAS_ID = InboxEvent.event_id.in_(bindparam("events", expanding=True))
 _LOCATE = rows.select_by_event_id(*LOCATION_COLUMNS).where(_HAS_ID)
 _LOCK_OR_SKIP = CompiledStatement(
-    rows.select_by_pk(agent_inbox.c.event_id)
-    .where(*rows.IS_LISTED)
-    .with_for_update(skip_locked=True)
+    rows.select_by_pk(InboxEvent.event_id).where(*rows.IS_LISTED).with_for_update(skip_locked=True)
 )
 _LOCK_ROWS = CompiledStatement(
     rows.join_content(rows.select_by_pk(*columns_of(LockedEvent)))
     .where(*rows.IS_LISTED)
-    .order_by(agent_inbox.c.sequence_number)
+    .order_by(InboxEvent.sequence_number)
     .with_for_update(),
     LockedEvent,
 )
 _LOCK_BY_ID = CompiledStatement(
     rows.join_content(rows.select_by_event_id(*columns_of(LockedEvent)))
     .where(_HAS_ID)
-    .order_by(agent_inbox.c.event_id)
+    .order_by(InboxEvent.event_id)
     .with_for_update(),
     LockedEvent,
 )
 _SCHEDULED_COLUMNS = {
-    **{column.name: null() if column.nullable else literal(0) for column in agent_inbox.c},
-    **scheduled_event.c,
+    **{column.name: null() if column.nullable else literal(0) for column in InboxEvent.__table__.c},
+    **ScheduledEvent.__table__.c,
     "key_hash": null(),
 }
 _LOCK_SCHEDULED = CompiledStatement(
     select(*columns_of(LockedEvent, **_SCHEDULED_COLUMNS))
-    .with_hint(scheduled_event, "FORCE INDEX (PRIMARY)", "mysql")
+    .with_hint(ScheduledEvent, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
-        scheduled_event.c.event_id.in_(bindparam("events", expanding=True)),
-        scheduled_event.c.state == State.SCHEDULED.value,
+        ScheduledEvent.event_id.in_(bindparam("events", expanding=True)),
+        ScheduledEvent.state == State.SCHEDULED.value,
     )
-    .order_by(scheduled_event.c.event_id)
+    .order_by(ScheduledEvent.event_id)
     .with_for_update(),
     LockedEvent,
 )

@@ -25,23 +25,18 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Subquery, bindparam, select, union_all, update
 from sqlalchemy.dialects import mysql
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.inbox import indexes
 from restante.lifecycle import LockedEvent, State
-from restante.session import Session
+from restante.models.accounts import Project
+from restante.models.inbox import BlockedEvent, Inbox, InboxEvent, QueueEntry
+from restante.models.types import not_null
 from restante.storage.application import JoinedTransaction
 from restante.storage.numbering import Numbering
 from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    blocked_event,
-    inbox,
-    ordering_key,
-    queue_entry,
-)
 from restante.storage.transaction import InboxLocked, holds_turn
-from restante.storage.types import not_null
 
 
 class KeyStartRow(NamedTuple):
@@ -165,8 +160,10 @@ def lock_or_create_keys(
     """
     if isinstance(session, JoinedTransaction) and session.connection().dialect.name != "sqlite":
         # Under REPEATABLE READ, locking a missing key would block new keys of other inboxes too.
-        upsert = mysql.insert(ordering_key).values(list(map(asdict, _build_keys(session, ids))))
-        session.execute(upsert.on_duplicate_key_update(fence=ordering_key.c.fence))
+        upsert = mysql.insert(models.inbox.OrderingKey).values(
+            list(map(asdict, _build_keys(session, ids)))
+        )
+        session.execute(upsert.on_duplicate_key_update(fence=models.inbox.OrderingKey.fence))
     keys = lock_keys(session, ids, has_inboxes=True)
     if missing := set(ids) - keys.keys():
         new = _build_keys(session, missing)
@@ -263,8 +260,8 @@ def find_holding_projects(session: Session, project_ids: Collection[bytes]) -> s
     """Return those projects in which a quarantined event stays the head of its key."""
     if not project_ids:
         return set()
-    query = select(project.c.project_id).filter_by(on_quarantine="hold")
-    return set(session.scalars(query.where(project.c.project_id.in_(project_ids))))
+    query = select(Project.project_id).filter_by(on_quarantine="hold")
+    return set(session.scalars(query.where(Project.project_id.in_(project_ids))))
 
 
 def select_open_positions(
@@ -274,18 +271,18 @@ def select_open_positions(
 
     Every other position, up to the key's own `ordering_sequence`, is settled or was skipped.
     """
-    event, blocked, key = agent_inbox.c, blocked_event.c, ordering_key.c
+    event, blocked, key = InboxEvent, BlockedEvent, models.inbox.OrderingKey
     is_head = (event.recipient_id == key.recipient_id) & (
         event.sequence_number == key.head_sequence
     )
     parts = {
-        blocked_event: select(blocked.key_hash, blocked.ordering_sequence),
-        queue_entry: indexes.select_events(
-            queue_entry, event.key_hash, event.ordering_sequence
-        ).where(queue_entry.c.state == State.QUARANTINED.value),
-        ordering_key: select(key.key_hash, event.ordering_sequence)
+        BlockedEvent.__table__: select(blocked.key_hash, blocked.ordering_sequence),
+        QueueEntry.__table__: indexes.select_events(
+            QueueEntry.__table__, event.key_hash, event.ordering_sequence
+        ).where(QueueEntry.state == State.QUARANTINED.value),
+        models.inbox.OrderingKey.__table__: select(key.key_hash, event.ordering_sequence)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .join_from(ordering_key, agent_inbox, is_head)
+        .join_from(models.inbox.OrderingKey, InboxEvent, is_head)
         .where(event.state.not_in([State.QUARANTINED.value, State.COMPLETED.value])),
     }
     return union_all(
@@ -308,48 +305,55 @@ def _identify(key: OrderingKey) -> dict[str, Any]:
 @cache
 def _lock_statement(*, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
     return CompiledStatement(
-        select(*(ordering_key.c[column.name] for column in fields(OrderingKey)))
-        .with_hint(ordering_key, "FORCE INDEX (PRIMARY)", "mysql")
+        select(
+            *(models.inbox.OrderingKey.__table__.c[column.name] for column in fields(OrderingKey))
+        )
+        .with_hint(models.inbox.OrderingKey, "FORCE INDEX (PRIMARY)", "mysql")
         .where(
-            ordering_key.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-            ordering_key.c.project_id == bindparam("project"),
-            ordering_key.c.key_hash == bindparam("key"),
+            models.inbox.OrderingKey.recipient_id.in_(bindparam("recipients", expanding=True)),
+            models.inbox.OrderingKey.project_id == bindparam("project"),
+            models.inbox.OrderingKey.key_hash == bindparam("key"),
         )
         .with_for_update(skip_locked=skip_locked)
     )
 
 
-_INSERT_KEYS = BulkInsert(ordering_key, *(c.name for c in ordering_key.c if not c.nullable))
-_INSERT_BLOCKED = BulkInsert(blocked_event, *blocked_event.c.keys())
-_DELETE_BLOCKED = BulkDelete(blocked_event)
+_INSERT_KEYS = BulkInsert(
+    models.inbox.OrderingKey,
+    *(c.name for c in models.inbox.OrderingKey.__table__.c if not c.nullable),
+)
+_INSERT_BLOCKED = BulkInsert(BlockedEvent, *BlockedEvent.__table__.c.keys())
+_DELETE_BLOCKED = BulkDelete(BlockedEvent)
 _NEXT_BLOCKED = CompiledStatement(
-    indexes.select_events(blocked_event, *(agent_inbox.c[name] for name in BlockedEventRow._fields))
-    .where(
-        blocked_event.c.recipient_id == bindparam("recipient"),
-        blocked_event.c.project_id == bindparam("project"),
-        blocked_event.c.key_hash == bindparam("key"),
+    indexes.select_events(
+        BlockedEvent.__table__, *(InboxEvent.__table__.c[name] for name in BlockedEventRow._fields)
     )
-    .order_by(blocked_event.c.ordering_sequence)
+    .where(
+        BlockedEvent.recipient_id == bindparam("recipient"),
+        BlockedEvent.project_id == bindparam("project"),
+        BlockedEvent.key_hash == bindparam("key"),
+    )
+    .order_by(BlockedEvent.ordering_sequence)
     .limit(1)
     # The key is already locked. A locking read sees current rows under REPEATABLE READ too.
     .with_for_update(),
     BlockedEventRow,
 )
 _KEY_STARTS = CompiledStatement(
-    select(*(inbox.c[name] for name in KeyStartRow._fields))
-    .with_hint(inbox, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    select(*(Inbox.__table__.c[name] for name in KeyStartRow._fields))
+    .with_hint(Inbox, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
     # These rows are already locked. A locking read sees their current values under REPEATABLE READ.
     .with_for_update(skip_locked=True),
     KeyStartRow,
 )
 _IS_KEY = (
-    ordering_key.c.recipient_id == bindparam("recipient"),
-    ordering_key.c.project_id == bindparam("project"),
-    ordering_key.c.key_hash == bindparam("key"),
+    models.inbox.OrderingKey.recipient_id == bindparam("recipient"),
+    models.inbox.OrderingKey.project_id == bindparam("project"),
+    models.inbox.OrderingKey.key_hash == bindparam("key"),
 )
 _SAVE = CompiledStatement(
-    update(ordering_key)
+    update(models.inbox.OrderingKey)
     .where(*_IS_KEY)
     .values(
         head_sequence=bindparam("head"),

@@ -15,13 +15,13 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.inbox.timeline import TimelineKind
 from restante.inbox.transitions import Change
 from restante.lifecycle import Trigger
-from restante.session import Session
-from restante.storage.tables.inbox import inbox, inbox_outage
-from restante.storage.tables.quarantine import event_history
+from restante.models.inbox import EventHistory, Inbox, InboxOutage
+from restante.storage.loading import change_rows
 from restante.storage.transaction import before_commit_last, retry_on_duplicate
 
 MAX_REPORT_GAP = timedelta(minutes=90)
@@ -66,17 +66,17 @@ def _write(
 
 def _end_outage(session: Session, recipient_id: bytes, now: datetime) -> None:
     """Delete the inbox's row, unless it is still needed to name a stuck event."""
-    outage = inbox_outage.c
+    outage = InboxOutage
     is_own = outage.recipient_id == recipient_id
     is_obsolete = outage.stuck_event_id.is_(None) | (outage.reported_at <= now - MAX_REPORT_GAP)
-    if not session.execute(delete(inbox_outage).where(is_own, is_obsolete)).rowcount:
-        session.execute(update(inbox_outage).where(is_own).values(started_at=None))
+    if not change_rows(session, delete(InboxOutage).where(is_own, is_obsolete)):
+        session.execute(update(InboxOutage).where(is_own).values(started_at=None))
 
 
 def _save_report(session: Session, report: Change, now: datetime) -> None:
     recipient_id, event_id = report.row.recipient_id, report.row.event_id
-    is_own = inbox_outage.c.recipient_id == recipient_id
-    saved = session.execute(select(inbox_outage).where(is_own).with_for_update()).first()
+    is_own = InboxOutage.recipient_id == recipient_id
+    saved = session.execute(select(InboxOutage.__table__).where(is_own).with_for_update()).first()
     values: dict[str, object] = {"reported_at": now, "reason": report.outage}
     if saved and saved.started_at:
         values["started_at"] = saved.started_at if now - saved.reported_at < MAX_REPORT_GAP else now
@@ -85,14 +85,14 @@ def _save_report(session: Session, report: Change, now: datetime) -> None:
     else:
         values["started_at"] = now
     if saved:
-        session.execute(update(inbox_outage).where(is_own).values(values))
+        session.execute(update(InboxOutage).where(is_own).values(values))
     else:
-        tenant_id = session.scalar(select(inbox.c.tenant_id).filter_by(recipient_id=recipient_id))
+        tenant_id = session.scalar(select(Inbox.tenant_id).filter_by(recipient_id=recipient_id))
         values |= {"recipient_id": recipient_id, "tenant_id": tenant_id}
         with retry_on_duplicate():
-            session.execute(insert(inbox_outage).values(values))
+            session.execute(insert(InboxOutage).values(values))
 
 
 def _has_reported_by(session: Session, event_id: bytes, time: datetime) -> bool:
-    times = select(event_history.c.at).filter_by(event_id=event_id, kind=TimelineKind.OUTAGE)
+    times = select(EventHistory.at).filter_by(event_id=event_id, kind=TimelineKind.OUTAGE)
     return any(at <= time for at in session.scalars(times).all())

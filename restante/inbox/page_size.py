@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, TypeVar
 
-from sqlalchemy import ColumnElement, Select, func, literal
+from sqlalchemy import ColumnElement, func, literal
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.context import PAGE_BYTES
-from restante.session import Session
+from restante.models.types import AnySelect
 
 T = TypeVar("T")
 
@@ -39,7 +40,7 @@ def fit_page(items: Iterable[T], size: Callable[[T], int]) -> list[T]:
     return page
 
 
-def stored_size(*blobs: ColumnElement[Any]) -> ColumnElement[int]:
+def stored_size(*blobs: QueryableAttribute[Any]) -> ColumnElement[int]:
     """Build the SQL expression `size`: the bytes that a row with these columns adds to a page.
 
     Select it with the keys of a list, apply `fit_page`, and only then load the rows that fit.
@@ -51,7 +52,7 @@ def stored_size(*blobs: ColumnElement[Any]) -> ColumnElement[int]:
 
 
 def iter_sizes(
-    session: Session, query: Select[Any], key: ColumnElement[int], limit: int
+    session: Session, query: AnySelect, key: QueryableAttribute[int], limit: int
 ) -> Iterator[Any]:
     """Yield up to `limit` rows of a query that selects `stored_size`, ascending by its unique `key`.
 
@@ -68,7 +69,7 @@ def iter_sizes(
         rest = query.where(key > getattr(rows[-1], str(key.key)))
 
 
-def without_columns(query: Select[Any], names: Collection[str]) -> Select[Any]:
+def without_columns(query: AnySelect, names: Collection[str]) -> AnySelect:
     """Return the query without the selected columns that have these names."""
     remaining = [column for column in query.selected_columns if column.key not in names]
     return query.with_only_columns(*remaining, maintain_column_froms=True)

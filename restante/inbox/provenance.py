@@ -10,14 +10,14 @@ import re
 from collections.abc import Iterable, Sequence
 
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id
 from restante.inbox import rows
 from restante.inbox.json_text import iter_members
 from restante.inbox.publishing.publication import NewEvent, Publication, enumerate_publications
 from restante.permissions.principal import Principal
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 WORK_ASSIGNMENT = "work_assignment"
 A2A_REQUEST = "a2a.request"

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
@@ -20,11 +21,10 @@ from restante.inbox.answers import load_answered_by
 from restante.inbox.envelope import SerializableEventRow, serialize_event
 from restante.inbox.summary import check_cursor, next_poll_ms, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
+from restante.models.inbox import EventContent, Inbox, InboxEvent
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.transaction import RetryTransaction
 
 SCAN_BATCH_SIZE = 500
@@ -230,30 +230,30 @@ def _serialize_page(
 _WITHOUT_PAYLOAD = (State.COMPLETED, State.QUARANTINED)
 _SCAN = (
     select(
-        agent_inbox.c.sequence_number,
-        agent_inbox.c.event_id,
-        agent_inbox.c.project_id,
-        agent_inbox.c.state,
-        agent_inbox.c.payload_bytes,
-        agent_inbox.c.attempts,
-        agent_inbox.c.max_attempts,
-        agent_inbox.c.ordering_sequence,
-        agent_inbox.c.available_at,
-        agent_inbox.c.not_before,
-        agent_inbox.c.expires_at,
-        agent_inbox.c.due_at,
-        agent_inbox.c.redriven,
+        InboxEvent.sequence_number,
+        InboxEvent.event_id,
+        InboxEvent.project_id,
+        InboxEvent.state,
+        InboxEvent.payload_bytes,
+        InboxEvent.attempts,
+        InboxEvent.max_attempts,
+        InboxEvent.ordering_sequence,
+        InboxEvent.available_at,
+        InboxEvent.not_before,
+        InboxEvent.expires_at,
+        InboxEvent.due_at,
+        InboxEvent.redriven,
     )
     .where(
-        agent_inbox.c.recipient_id == bindparam("recipient"),
-        agent_inbox.c.sequence_number > bindparam("after"),
+        InboxEvent.recipient_id == bindparam("recipient"),
+        InboxEvent.sequence_number > bindparam("after"),
     )
-    .order_by(agent_inbox.c.sequence_number)
+    .order_by(InboxEvent.sequence_number)
     .limit(bindparam("chunk"))
 )
-_CONTENT = select(
-    event_content.c.sequence_number, event_content.c.envelope, event_content.c.payload
-).where(*rows.is_listed(event_content))
-_CURSOR_BOUNDS = select(inbox.c.epoch, inbox.c.head, inbox.c.oldest_cursor).filter_by(
+_CONTENT = select(EventContent.sequence_number, EventContent.envelope, EventContent.payload).where(
+    *rows.is_listed(EventContent.__table__)
+)
+_CURSOR_BOUNDS = select(Inbox.epoch, Inbox.head, Inbox.oldest_cursor).filter_by(
     recipient_id=bindparam("recipient")
 )

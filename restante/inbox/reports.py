@@ -13,7 +13,9 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import append, lock_inboxes
@@ -21,9 +23,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.retries import load_policy
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State, Status
 from restante.notifications.notify import notify_outcome
-from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
 
 EVENT_TYPE = "delivery_report"

@@ -13,23 +13,18 @@ from functools import cache, partial
 from typing import Any
 
 from sqlalchemy import Row, bindparam, delete, or_, select, update
+from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox import indexes, locks, ordering, page_size, transitions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
-from restante.session import Session
+from restante.models.accounts import Tenant
+from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
 from restante.storage.clock import database_now
+from restante.storage.loading import insert_many
 from restante.storage.prune import retention_cutoff
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    event_content,
-    inbox,
-    scheduled_event,
-)
 from restante.storage.tenant_status import not_suspended
 
 BATCH_SIZE = 200
@@ -54,13 +49,13 @@ def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[byt
     The inboxes of suspended tenants are left out.
     """
     rows = session.execute(
-        select(inbox.c.recipient_id)
+        select(Inbox.recipient_id)
         .where(
-            inbox.c.recipient_id > after,
-            or_(inbox.c.head > 0, inbox.c.scheduled_total > 0),
-            not_suspended(inbox),
+            Inbox.recipient_id > after,
+            or_(Inbox.head > 0, Inbox.scheduled_total > 0),
+            not_suspended(Inbox),
         )
-        .order_by(inbox.c.recipient_id)
+        .order_by(Inbox.recipient_id)
         .limit(limit)
     )
     return list(rows.scalars())
@@ -94,7 +89,7 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
     if new_cursor == oldest_cursor:
         return None
     session.execute(
-        update(inbox).filter_by(recipient_id=recipient_id).values(oldest_cursor=new_cursor)
+        update(Inbox).filter_by(recipient_id=recipient_id).values(oldest_cursor=new_cursor)
     )
     return new_cursor
 
@@ -107,21 +102,21 @@ def archive(session: Session, recipient_id: bytes) -> int:
     lie below the oldest cursor. They are delivered as usual until they are old.
     """
     cutoff = retention_cutoff(session)
-    archivable = [agent_inbox.c.state.in_(_FINAL_VALUES)]
+    archivable = [InboxEvent.state.in_(_FINAL_VALUES)]
     if not context(session).limits.retention_keeps_unsettled:
         # A redriven event lies below the oldest cursor but must still be delivered.
-        archivable.append(agent_inbox.c.redriven.is_(False))
+        archivable.append(InboxEvent.redriven.is_(False))
     oldest_cursor = _load_oldest_cursor(session, recipient_id)
     candidates = session.execute(
-        select(*locks.LOCATION_COLUMNS, agent_inbox.c.state)
+        select(*locks.LOCATION_COLUMNS, InboxEvent.state)
         .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number <= oldest_cursor,
-            agent_inbox.c.available_at < cutoff,
-            agent_inbox.c.state.not_in([State.QUARANTINED.value, State.CLAIMED.value]),
+            InboxEvent.recipient_id == recipient_id,
+            InboxEvent.sequence_number <= oldest_cursor,
+            InboxEvent.available_at < cutoff,
+            InboxEvent.state.not_in([State.QUARANTINED.value, State.CLAIMED.value]),
             or_(*archivable),
         )
-        .order_by(agent_inbox.c.sequence_number)
+        .order_by(InboxEvent.sequence_number)
         .limit(BATCH_SIZE)
     ).all()
     if not candidates:
@@ -148,17 +143,17 @@ def prune_scheduled(session: Session) -> int:
     now = database_now(session)
     cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
     rows = session.execute(
-        page_size.without_columns(select(scheduled_event), page_size.CONTENT_COLUMNS)
-        .where(scheduled_event.c.finished_at < cutoff, not_suspended(scheduled_event))
-        .order_by(scheduled_event.c.finished_at)
+        page_size.without_columns(select(ScheduledEvent.__table__), page_size.CONTENT_COLUMNS)
+        .where(ScheduledEvent.finished_at < cutoff, not_suspended(ScheduledEvent))
+        .order_by(ScheduledEvent.finished_at)
         .limit(BATCH_SIZE)
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        session.insert_many(archived_event, [_build_archive_row(row, now) for row in rows])
+        insert_many(session, ArchivedEvent, [_build_archive_row(row, now) for row in rows])
         session.execute(
-            delete(scheduled_event).where(
-                scheduled_event.c.event_id.in_([row.event_id for row in rows])
+            delete(ScheduledEvent).where(
+                ScheduledEvent.event_id.in_([row.event_id for row in rows])
             )
         )
     return len(rows)
@@ -167,57 +162,57 @@ def prune_scheduled(session: Session) -> int:
 # A correlated subquery gets no range scan. With a condition such as `<= oldest_cursor`, it would
 # read the inbox's whole history, so one subquery is a key lookup and the other stops at once.
 _NEXT_AFTER_CURSOR = (
-    select(agent_inbox.c.available_at)
+    select(InboxEvent.available_at)
     .where(
-        agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.sequence_number == inbox.c.oldest_cursor + 1,
+        InboxEvent.recipient_id == Inbox.recipient_id,
+        InboxEvent.sequence_number == Inbox.oldest_cursor + 1,
     )
     .scalar_subquery()
 )
 _FIRST_NOT_QUARANTINED = (
-    select_by_pk(agent_inbox.c.available_at)
+    select_by_pk(InboxEvent.available_at)
     .where(
-        agent_inbox.c.recipient_id == inbox.c.recipient_id,
-        agent_inbox.c.state != State.QUARANTINED.value,
+        InboxEvent.recipient_id == Inbox.recipient_id,
+        InboxEvent.state != State.QUARANTINED.value,
     )
-    .order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number)
+    .order_by(InboxEvent.recipient_id, InboxEvent.sequence_number)
     .limit(1)
     .scalar_subquery()
 )
-_CUTOFF = bindparam("cutoff", type_=agent_inbox.c.available_at.type)
+_CUTOFF = bindparam("cutoff", type_=InboxEvent.available_at.type)
 _DUE_INBOXES = (
-    select(inbox.c.recipient_id)
+    select(Inbox.recipient_id)
     .where(
-        inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+        Inbox.recipient_id.in_(bindparam("recipients", expanding=True)),
         or_(_CUTOFF > _NEXT_AFTER_CURSOR, _CUTOFF > _FIRST_NOT_QUARANTINED),
     )
-    .order_by(inbox.c.recipient_id)
+    .order_by(Inbox.recipient_id)
 )
 
 
 def _load_oldest_cursor(session: Session, recipient_id: bytes) -> int:
-    query = select(inbox.c.oldest_cursor).filter_by(recipient_id=recipient_id)
+    query = select(Inbox.oldest_cursor).filter_by(recipient_id=recipient_id)
     return int(session.execute(query).scalar_one())
 
 
 def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Any:
     return (
-        select(agent_inbox.c.sequence_number, agent_inbox.c.state, agent_inbox.c.available_at)
+        select(InboxEvent.sequence_number, InboxEvent.state, InboxEvent.available_at)
         .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number > oldest_cursor,
+            InboxEvent.recipient_id == recipient_id,
+            InboxEvent.sequence_number > oldest_cursor,
         )
-        .order_by(agent_inbox.c.sequence_number)
+        .order_by(InboxEvent.sequence_number)
         .limit(BATCH_SIZE)
     )
 
 
 def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]) -> int:
     """Return how many of these events, from the first, have at most one page of content."""
-    content = event_content.c
+    content = EventContent
     sizes = select(
         content.sequence_number,
-        page_size.stored_size(*(content[name] for name in page_size.CONTENT_COLUMNS)),
+        page_size.stored_size(*(getattr(content, name) for name in page_size.CONTENT_COLUMNS)),
     ).where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
     rows = page_size.iter_sizes(session, sizes, content.sequence_number, len(numbers))
     return max(1, len(page_size.fit_page(rows, lambda row: row.size)))
@@ -231,9 +226,9 @@ def _keeps_pending_events(session: Session, recipient_id: bytes, resumed_after: 
     if context(session).limits.retention_keeps_unsettled:
         return True
     query = (
-        select(tenant.c.status_changed_at)
-        .join(inbox, inbox.c.tenant_id == tenant.c.tenant_id)
-        .where(inbox.c.recipient_id == recipient_id)
+        select(Tenant.status_changed_at)
+        .join(Inbox, Inbox.tenant_id == Tenant.tenant_id)
+        .where(Inbox.recipient_id == recipient_id)
     )
     changed_at = session.scalar(query)
     return changed_at is not None and changed_at > resumed_after
@@ -248,27 +243,28 @@ def _move_to_archive(
 ) -> None:
     rows = session.execute(
         select(
-            agent_inbox,
-            event_content.c.envelope,
-            event_content.c.payload,
-            event_content.c.result,
-            event_content.c.progress,
+            InboxEvent.__table__,
+            EventContent.envelope,
+            EventContent.payload,
+            EventContent.result,
+            EventContent.progress,
         )
-        .join(event_content, indexes.is_event_of(event_content))
+        .join(EventContent, indexes.is_event_of(EventContent.__table__))
         .where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number.in_(numbers),
+            InboxEvent.recipient_id == recipient_id,
+            InboxEvent.sequence_number.in_(numbers),
         )
     ).all()
-    session.insert_many(
-        archived_event,
+    insert_many(
+        session,
+        ArchivedEvent,
         [
             _build_archive_row(row, now, expired_by_retention=row.sequence_number in unsettled)
             for row in rows
         ],
     )
     indexes.delete_entries(session, rows)
-    for table in (event_content, agent_inbox):
+    for table in (EventContent.__table__, InboxEvent.__table__):
         session.execute(
             delete(table).where(
                 table.c.recipient_id == recipient_id, table.c.sequence_number.in_(numbers)
@@ -281,7 +277,7 @@ def _build_archive_row(
 ) -> dict[str, Any]:
     values = _NEVER_CLAIMED | row._asdict() | {"archived_at": now}
     values |= {"reason": REASON} if expired_by_retention else {"payload": None}
-    return {column.name: values.get(column.name) for column in archived_event.c}
+    return {column.name: values.get(column.name) for column in ArchivedEvent.__table__.c}
 
 
 _NEVER_CLAIMED: dict[str, Any] = {

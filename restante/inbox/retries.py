@@ -10,12 +10,13 @@ import random
 from datetime import timedelta
 from typing import NamedTuple
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.projects import load_project
 from restante.context import context
 from restante.inbox.envelope import EventOptions
 from restante.lifecycle import LockedEvent, Trigger
 from restante.permissions.principal import Project
-from restante.session import Session
 from restante.storage.transaction import TransactionLocal
 
 DEFAULT_DELAYS_SECONDS = (5, 50, 8 * 60, 60 * 60)

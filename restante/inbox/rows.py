@@ -14,20 +14,15 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, Protocol
 
-from sqlalchemy import ColumnElement, Select, Table, Update, bindparam, select, update
+from sqlalchemy import ColumnElement, Table, Update, bindparam, select, update
+from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.lifecycle import State
-from restante.session import Session
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    event_content,
-    inbox,
-    scheduled_event,
-)
+from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
+from restante.models.types import AnySelect
 
 _BY_PK = "FORCE INDEX (PRIMARY)"
 _BY_EVENT_ID = "FORCE INDEX (uq_restante_agent_inbox_event_id)"
@@ -50,19 +45,19 @@ class ProjectEnvelopeRow(Protocol):
     envelope: bytes
 
 
-def select_by_pk(*columns: Any) -> Select[Any]:
+def select_by_pk(*columns: Any) -> AnySelect:
     """Select from `agent_inbox` by primary key: recipient id and sequence number."""
-    return select(*columns).with_hint(agent_inbox, _BY_PK, "mysql")
+    return select(*columns).with_hint(InboxEvent, _BY_PK, "mysql")
 
 
 def update_by_pk() -> Update:
     """Update `agent_inbox` by primary key: recipient id and sequence number."""
-    return update(agent_inbox).with_hint(_BY_PK, dialect_name="mysql")
+    return update(InboxEvent).with_hint(_BY_PK, dialect_name="mysql")
 
 
-def select_by_event_id(*columns: Any) -> Select[Any]:
+def select_by_event_id(*columns: Any) -> AnySelect:
     """Select from `agent_inbox` by event id."""
-    return select(*columns).with_hint(agent_inbox, _BY_EVENT_ID, "mysql")
+    return select(*columns).with_hint(InboxEvent, _BY_EVENT_ID, "mysql")
 
 
 def primary_key(row: EventPosition) -> dict[str, Any]:
@@ -78,18 +73,18 @@ def is_listed(table: Table) -> tuple[ColumnElement[bool], ...]:
     )
 
 
-def join_content(query: Select[Any]) -> Select[Any]:
+def join_content(query: AnySelect) -> AnySelect:
     """Join each row of `agent_inbox` that a query finds with its row of `event_content`."""
     # An outer join makes the database start from the events.
-    return query.with_hint(event_content, _BY_PK, "mysql").outerjoin_from(
-        agent_inbox, event_content, indexes.is_event_of(event_content)
+    return query.with_hint(EventContent, _BY_PK, "mysql").outerjoin_from(
+        InboxEvent, EventContent, indexes.is_event_of(EventContent.__table__)
     )
 
 
-IS_LISTED = is_listed(agent_inbox)
+IS_LISTED = is_listed(InboxEvent.__table__)
 WHERE_PK = (
-    agent_inbox.c.recipient_id == bindparam("recipient"),
-    agent_inbox.c.sequence_number == bindparam("number"),
+    InboxEvent.recipient_id == bindparam("recipient"),
+    InboxEvent.sequence_number == bindparam("number"),
 )
 
 
@@ -107,21 +102,21 @@ class LocatedEvent:
 
 
 _LIVE = (
-    select(agent_inbox, *event_content.c["envelope", "options", *CONTENT_COLUMNS])
-    .join(event_content, indexes.is_event_of(event_content))
-    .where(agent_inbox.c.event_id == bindparam("event"))
+    select(InboxEvent.__table__, *EventContent.__table__.c["envelope", "options", *CONTENT_COLUMNS])
+    .join(EventContent, indexes.is_event_of(EventContent.__table__))
+    .where(InboxEvent.event_id == bindparam("event"))
 )
-_SCHEDULED = select(scheduled_event).where(scheduled_event.c.event_id == bindparam("event"))
-_ARCHIVED = select(archived_event).filter_by(event_id=bindparam("event"))
+_SCHEDULED = select(ScheduledEvent.__table__).where(ScheduledEvent.event_id == bindparam("event"))
+_ARCHIVED = select(ArchivedEvent.__table__).filter_by(event_id=bindparam("event"))
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
-_ENVELOPES: tuple[Select[Any], ...] = (
-    select(scheduled_event.c.event_id, scheduled_event.c.project_id, scheduled_event.c.envelope),
-    select(agent_inbox.c.event_id, agent_inbox.c.project_id, event_content.c.envelope).join(
-        event_content, indexes.is_event_of(event_content)
+_ENVELOPES: tuple[AnySelect, ...] = (
+    select(ScheduledEvent.event_id, ScheduledEvent.project_id, ScheduledEvent.envelope),
+    select(InboxEvent.event_id, InboxEvent.project_id, EventContent.envelope).join(
+        EventContent, indexes.is_event_of(EventContent.__table__)
     ),
-    select(archived_event.c.event_id, archived_event.c.project_id, archived_event.c.envelope),
+    select(ArchivedEvent.event_id, ArchivedEvent.project_id, ArchivedEvent.envelope),
 )
-_OWNER = select(inbox.c.tenant_id).filter_by(recipient_id=bindparam("recipient"))
+_OWNER = select(Inbox.tenant_id).filter_by(recipient_id=bindparam("recipient"))
 
 
 def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> LocatedEvent:
@@ -140,7 +135,7 @@ def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = 
 
 
 @cache
-def _lookups(without: tuple[str, ...]) -> list[tuple[str, Select[Any]]]:
+def _lookups(without: tuple[str, ...]) -> list[tuple[str, AnySelect]]:
     queries = (
         ("agent_inbox", _LIVE),
         ("scheduled_event", _SCHEDULED),

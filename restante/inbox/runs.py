@@ -7,10 +7,12 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.inbox.rows import select_by_event_id
-from restante.session import Session
-from restante.storage.tables.inbox import agent_inbox, event_run
+from restante.models.inbox import InboxEvent
+from restante.storage.loading import insert_many
 
 RunReport = Mapping[str, Any]
 """The `run` object of a settlement. The HTTP API defines its fields."""
@@ -32,12 +34,20 @@ def save_runs(session: Session, runs: Sequence[EventRun]) -> None:
     Each run reports its own running totals, which are added to those of earlier runs. A field
     that a report leaves out keeps its value, except for `step` and `skipped`.
     """
-    key, reporter = event_run.c.event_id, event_run.c.claim_ref.label("reporter")
+    key, reporter = (
+        models.inbox.EventRun.event_id,
+        models.inbox.EventRun.claim_ref.label("reporter"),
+    )
     query = (
-        select_by_event_id(*agent_inbox.c["event_id", "recipient_id", "claim_ref"])
-        .add_columns(*event_run.c["report", "earlier", "claim_generation"], reporter)
-        .outerjoin(event_run, key == agent_inbox.c.event_id)
-        .where(agent_inbox.c.event_id.in_([run.event_id for run in runs]))
+        select_by_event_id(InboxEvent.event_id, InboxEvent.recipient_id, InboxEvent.claim_ref)
+        .add_columns(
+            models.inbox.EventRun.report,
+            models.inbox.EventRun.earlier,
+            models.inbox.EventRun.claim_generation,
+            reporter,
+        )
+        .outerjoin(models.inbox.EventRun, key == InboxEvent.event_id)
+        .where(InboxEvent.event_id.in_([run.event_id for run in runs]))
     )
     stored = {row.event_id: row for row in session.execute(query)}
     inserted, updated = [], []
@@ -60,19 +70,21 @@ def save_runs(session: Session, runs: Sequence[EventRun]) -> None:
             inserted.append(values | {"event_id": event_id})
         else:
             updated.append(values | {"event": event_id})
-    session.insert_many(event_run, inserted)
+    insert_many(session, models.inbox.EventRun, inserted)
     if updated:
-        session.execute(update(event_run).where(key == bindparam("event")), updated)
+        session.execute(update(models.inbox.EventRun).where(key == bindparam("event")), updated)
 
 
 def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[EventRun]:
     """Return the reports of these events, with the totals of all attempts."""
-    found = session.execute(select(event_run).where(event_run.c.event_id.in_(event_ids)))
+    found = session.execute(
+        select(models.inbox.EventRun.__table__).where(models.inbox.EventRun.event_id.in_(event_ids))
+    )
     return [EventRun(row.event_id, row.claim_generation, orjson.loads(row.report)) for row in found]
 
 
 def list_costs(session: Session, agent_id: bytes, limit: int = 500) -> list[float]:
     """Return the costs, in US dollars, that the reports of an agent's newest events state."""
-    query = select(event_run.c.report).filter_by(recipient_id=agent_id)
-    reports = session.scalars(query.order_by(event_run.c.event_id.desc()).limit(limit))
+    query = select(models.inbox.EventRun.report).filter_by(recipient_id=agent_id)
+    reports = session.scalars(query.order_by(models.inbox.EventRun.event_id.desc()).limit(limit))
     return [report["cost_usd"] for report in map(orjson.loads, reports) if "cost_usd" in report]

@@ -7,18 +7,18 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import bindparam, case, func, literal, select, union_all
+from sqlalchemy.orm import Session
 
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT
 from restante.inbox.summary import refresh_summary
 from restante.lifecycle import PENDING_STATES, ClaimEnd, State
+from restante.models.inbox import InboxEvent, LeaseEntry, Presence, QueueEntry, ScheduledEvent
+from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.numbering import load_numbering
-from restante.storage.tables import inbox as inbox_tables
-from restante.storage.tables.notifications import node, open_stream
 
 _BELOW_MIN_RANK = -1_000
 
@@ -93,7 +93,7 @@ def load_last_claim(
     Completing an event without a claim counts too. For an event that the agent keeps releasing
     without a delay, only the first claim counts, so that `restante-agent wake` backs off.
     """
-    columns = inbox_tables.agent_inbox.c
+    columns = InboxEvent
     completed_at = case((columns.state == State.COMPLETED.value, columns.finished_at))
     keeps_returning = (
         (columns.releases > 1)
@@ -109,7 +109,8 @@ def load_last_claim(
         columns.sequence_number > load_numbering(session, recipient_id).rewind(COUNT_CAP),
         columns.project_id.in_([project.id for project in projects]),
     )
-    return session.scalar(query)
+    latest: datetime | None = session.scalar(query)
+    return latest
 
 
 def oldest_pending_at(
@@ -125,9 +126,9 @@ def oldest_pending_at(
     if not lowest:
         return None
     return session.scalar(
-        select(func.min(inbox_tables.agent_inbox.c.available_at)).where(
-            inbox_tables.agent_inbox.c.recipient_id == recipient_id,
-            inbox_tables.agent_inbox.c.sequence_number.in_(lowest),
+        select(func.min(InboxEvent.available_at)).where(
+            InboxEvent.recipient_id == recipient_id,
+            InboxEvent.sequence_number.in_(lowest),
         )
     )
 
@@ -138,25 +139,23 @@ def _count_by_state(
     parts = []
     for project in projects:
         for state in _COUNTED_STATES:
-            entries = (
-                inbox_tables.lease_entry if state is State.CLAIMED else inbox_tables.queue_entry
-            )
+            entries = LeaseEntry.__table__ if state is State.CLAIMED else QueueEntry.__table__
             query = select(literal(1).label("one")).where(
                 entries.c.recipient_id == recipient_id, entries.c.project_id == project.id
             )
-            if entries is inbox_tables.queue_entry:
-                query = query.where(inbox_tables.queue_entry.c.state == state.value)
+            if entries is QueueEntry.__table__:
+                query = query.where(QueueEntry.state == state.value)
             rows = query.limit(COUNT_CAP + 1).subquery()
             parts.append(
                 select(literal(state.value).label("state"), func.count()).select_from(rows)
             )
         scheduled = (
             select(literal(1).label("one"))
-            .with_hint(inbox_tables.scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
+            .with_hint(ScheduledEvent, SCHEDULED_INDEX_HINT, "mysql")
             .where(
-                inbox_tables.scheduled_event.c.recipient_id == recipient_id,
-                inbox_tables.scheduled_event.c.project_id == project.id,
-                inbox_tables.scheduled_event.c.due_at.is_not(None),
+                ScheduledEvent.recipient_id == recipient_id,
+                ScheduledEvent.project_id == project.id,
+                ScheduledEvent.due_at.is_not(None),
             )
             .limit(COUNT_CAP + 1)
             .subquery()
@@ -177,27 +176,25 @@ def _load_presence(
 ) -> tuple[int, datetime | None]:
     streams = session.execute(
         select(func.count())
-        .select_from(open_stream)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == recipient_id, node.c.seen_at > now - NODE_TIMEOUT)
+        .select_from(OpenStream)
+        .join(Node, Node.node_id == OpenStream.node_id)
+        .where(OpenStream.recipient_id == recipient_id, Node.seen_at > now - NODE_TIMEOUT)
     ).scalar_one()
     last_seen_at = session.scalar(
-        select(inbox_tables.presence.c.last_seen_at).where(
-            inbox_tables.presence.c.recipient_id == recipient_id
-        )
+        select(Presence.last_seen_at).where(Presence.recipient_id == recipient_id)
     )
     return streams, last_seen_at
 
 
 _NEXT_RANK = (
-    select(inbox_tables.queue_entry.c.rank, inbox_tables.queue_entry.c.sequence_number)
-    .with_hint(inbox_tables.queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+    select(QueueEntry.rank, QueueEntry.sequence_number)
+    .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
-        inbox_tables.queue_entry.c.recipient_id == bindparam("recipient"),
-        inbox_tables.queue_entry.c.project_id == bindparam("project"),
-        inbox_tables.queue_entry.c.state == bindparam("state_is"),
-        inbox_tables.queue_entry.c.rank > bindparam("above"),
+        QueueEntry.recipient_id == bindparam("recipient"),
+        QueueEntry.project_id == bindparam("project"),
+        QueueEntry.state == bindparam("state_is"),
+        QueueEntry.rank > bindparam("above"),
     )
-    .order_by(inbox_tables.queue_entry.c.rank, inbox_tables.queue_entry.c.sequence_number)
+    .order_by(QueueEntry.rank, QueueEntry.sequence_number)
     .limit(1)
 )

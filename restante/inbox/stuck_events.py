@@ -6,14 +6,15 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, find_client
+from restante.ids import Prefix, encode_id
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.lifecycle import ENDED_STATES
+from restante.models.inbox import InboxEvent, InboxOutage
+from restante.models.types import not_null
 from restante.permissions.principal import PrincipalKind
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import agent_inbox, inbox_outage
 
 
 class StuckEvent(NamedTuple):
@@ -29,10 +30,10 @@ def list_stuck_events(
     session: Session, tenant_id: bytes, now: datetime, *, limit: int
 ) -> list[StuckEvent]:
     """Return at most one stuck event for each of a tenant's agents."""
-    outage, event = inbox_outage.c, agent_inbox.c
+    outage, event = InboxOutage, InboxEvent
     query = (
         select(event.event_id, event.first_claimed_at, outage.recipient_id, outage.reason)
-        .join_from(inbox_outage, agent_inbox, event.event_id == outage.stuck_event_id)
+        .join_from(InboxOutage, InboxEvent, event.event_id == outage.stuck_event_id)
         .where(
             outage.tenant_id == tenant_id,
             event.claimed_at > now - MAX_REPORT_GAP,
@@ -43,7 +44,7 @@ def list_stuck_events(
     return [
         StuckEvent(
             encode_id(Prefix.EVENT, event_id),
-            first_claimed_at,
+            not_null(first_claimed_at),
             find_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id)),
             reason,
         )

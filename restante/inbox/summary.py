@@ -14,23 +14,31 @@ from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import BindParameter, ColumnElement, bindparam, case, func, literal, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.context import context
 from restante.errors import CursorGone, NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import timers
 from restante.inbox.rows import select_by_pk
 from restante.lifecycle import State
+from restante.models.accounts import Client
+from restante.models.inbox import (
+    ArchivedEvent,
+    Inbox,
+    InboxEvent,
+    LeaseEntry,
+    QueueEntry,
+    ScheduledEvent,
+    TimerEntry,
+)
+from restante.models.types import Number
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.numbering import load_numbering
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables import inbox as inbox_tables
-from restante.storage.tables.accounts import principal
-from restante.storage.types import Number
 
 COUNT_CAP = 100
 """Claimable events are counted up to this number."""
@@ -119,10 +127,10 @@ class InboxSummary(NamedTuple):
 
 _RECENT_EVENTS = 10
 _ACTIVITY = select(
-    select_by_pk(func.max(func.coalesce(*inbox_tables.agent_inbox.c["finished_at", "claimed_at"])))
+    select_by_pk(func.max(func.coalesce(InboxEvent.finished_at, InboxEvent.claimed_at)))
     .where(
-        inbox_tables.agent_inbox.c.recipient_id == bindparam("recipient"),
-        inbox_tables.agent_inbox.c.sequence_number > bindparam("after"),
+        InboxEvent.recipient_id == bindparam("recipient"),
+        InboxEvent.sequence_number > bindparam("after"),
     )
     .scalar_subquery(),
     *(
@@ -306,10 +314,10 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
     unsettled = (
         select(literal(1).label("one"))
         .where(
-            inbox_tables.archived_event.c.recipient_id == recipient_id,
-            inbox_tables.archived_event.c.sequence_number > after,
-            inbox_tables.archived_event.c.sequence_number <= through,
-            inbox_tables.archived_event.c.reason == "retention",
+            ArchivedEvent.recipient_id == recipient_id,
+            ArchivedEvent.sequence_number > after,
+            ArchivedEvent.sequence_number <= through,
+            ArchivedEvent.reason == "retention",
         )
         .limit(10_000)
         .subquery()
@@ -320,18 +328,16 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
 @lru_cache(maxsize=128)
 def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]:
     """Return the summary query with this many counts. Each count is for one inbox and project."""
-    leases = select(func.count()).where(
-        inbox_tables.lease_entry.c.recipient_id == inbox_tables.inbox.c.recipient_id
-    )
-    is_counting = inbox_tables.inbox.c.recipient_id.in_(bindparam("counting", expanding=True))
+    leases = select(func.count()).where(LeaseEntry.recipient_id == Inbox.recipient_id)
+    is_counting = Inbox.recipient_id.in_(bindparam("counting", expanding=True))
     counts = (
         select(func.count()).select_from(
-            select(inbox_tables.queue_entry.c.rank)
-            .with_hint(inbox_tables.queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+            select(QueueEntry.rank)
+            .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
             .where(
-                inbox_tables.queue_entry.c.recipient_id == bindparam(f"recipient_{i}"),
-                inbox_tables.queue_entry.c.project_id == bindparam(f"project_{i}"),
-                inbox_tables.queue_entry.c.state == State.CLAIMABLE.value,
+                QueueEntry.recipient_id == bindparam(f"recipient_{i}"),
+                QueueEntry.project_id == bindparam(f"project_{i}"),
+                QueueEntry.state == State.CLAIMABLE.value,
             )
             .limit(bindparam(f"cap_{i}"))
             .subquery()
@@ -340,22 +346,22 @@ def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]
     )
     return CompiledStatement(
         select(
-            inbox_tables.inbox.c.recipient_id,
-            inbox_tables.inbox.c.epoch,
-            inbox_tables.inbox.c.head,
-            inbox_tables.inbox.c.oldest_cursor,
-            inbox_tables.inbox.c.changed_at,
-            principal.c.paused,
-            principal.c.max_in_flight,
+            Inbox.recipient_id,
+            Inbox.epoch,
+            Inbox.head,
+            Inbox.oldest_cursor,
+            Inbox.changed_at,
+            Client.paused,
+            Client.max_in_flight,
             *THROTTLE_COLUMNS,
             case((is_counting, leases.scalar_subquery())).label("in_flight"),
             utc_now().label("now"),
             _select_due_recipient().label("due_recipient_id"),
             *(count.scalar_subquery().label(f"count_{i}") for i, count in enumerate(counts)),
         )
-        .select_from(inbox_tables.inbox)
-        .join(principal, principal.c.principal_id == inbox_tables.inbox.c.recipient_id)
-        .where(inbox_tables.inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+        .select_from(Inbox)
+        .join(Client, Client.principal_id == Inbox.recipient_id)
+        .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
     )
 
 
@@ -375,10 +381,10 @@ def _select_due_recipient() -> ColumnElement[bytes]:
             .limit(1)
             .scalar_subquery()
             for table, index in (
-                (inbox_tables.lease_entry, "PRIMARY"),
-                (inbox_tables.timer_entry, "PRIMARY"),
+                (LeaseEntry.__table__, "PRIMARY"),
+                (TimerEntry.__table__, "PRIMARY"),
                 (
-                    inbox_tables.scheduled_event,
+                    ScheduledEvent.__table__,
                     "ix_restante_scheduled_event_recipient_id_due_at_event_id",
                 ),
             )

@@ -8,12 +8,12 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, case, delete, func, select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.ids import Prefix, new_id, parse_id
+from restante.models.inbox import EventFailure, EventHistory
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, new_id, parse_id
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.quarantine import event_failure, event_history
 
 MAX_TIMELINE_ENTRIES = 50
 
@@ -63,19 +63,19 @@ def add_entries(session: Session, entries: Sequence[TimelineEntry], now: datetim
 
 
 def _trim(session: Session, event_id: bytes) -> None:
-    entry_id = event_history.c.entry_id
+    entry_id = EventHistory.entry_id
     newest = select(entry_id).filter_by(event_id=event_id).order_by(entry_id.desc())
     too_old = session.scalar(newest.offset(MAX_TIMELINE_ENTRIES).limit(1))
-    old = delete(event_history).filter_by(event_id=event_id).where(entry_id <= too_old)
-    session.execute(old.where(event_history.c.kind != TimelineKind.ASKED))
+    old = delete(EventHistory).filter_by(event_id=event_id).where(entry_id <= too_old)
+    session.execute(old.where(EventHistory.kind != TimelineKind.ASKED))
 
 
 def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
     """Return an event's last timeline entries as JSON objects, oldest first."""
     rows = session.execute(
-        select(event_history)
+        select(EventHistory.__table__)
         .filter_by(event_id=event_id)
-        .order_by(event_history.c.entry_id.desc())
+        .order_by(EventHistory.entry_id.desc())
         .limit(MAX_TIMELINE_ENTRIES)
     )
     return [
@@ -93,21 +93,21 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
 
 def is_erased(session: Session, event_id: bytes) -> bool:
     """Return whether an event was erased. Nothing is added to its timeline after that."""
-    query = select(event_history.c.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
+    query = select(EventHistory.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
     return session.execute(query).first() is not None
 
 
 def find_question(session: Session, event_id: bytes, generation: int) -> str | None:
     """Return the public id of the question with which a claim ended, if any."""
-    query = select(event_history.c.reason).filter_by(event_id=event_id, generation=generation)
+    query = select(EventHistory.reason).filter_by(event_id=event_id, generation=generation)
     return session.scalar(query.filter_by(kind=TimelineKind.ASKED))
 
 
 def list_questions(session: Session, event_ids: Collection[bytes]) -> set[bytes]:
     """Return the ids of all questions that these events have waited for."""
-    query = select(event_history.c.reason).filter_by(kind=TimelineKind.ASKED)
-    found = session.scalars(query.where(event_history.c.event_id.in_(sorted(event_ids))))
-    return {parse_id(Prefix.EVENT, public_id) for public_id in found}
+    query = select(EventHistory.reason).filter_by(kind=TimelineKind.ASKED)
+    found = session.scalars(query.where(EventHistory.event_id.in_(sorted(event_ids))))
+    return {parse_id(Prefix.EVENT, public_id) for public_id in found if public_id}
 
 
 def load_cancel_reason(session: Session, event_id: bytes) -> str | None:
@@ -119,24 +119,24 @@ def load_cancel_reason(session: Session, event_id: bytes) -> str | None:
 
 _OPTIONAL_FIELDS = ("actor", "outcome", "reference")
 _INTERRUPTIONS = (TimelineKind.LEASE_EXPIRED, TimelineKind.LEASE_RELEASED, TimelineKind.REJECTED)
-_IS_UNSAFE = event_history.c.kind.in_(_INTERRUPTIONS) | (
-    (event_history.c.kind == TimelineKind.RELEASED)
-    & event_history.c.reason.is_not(None)
-    & event_history.c.outcome.is_distinct_from("none")
+_IS_UNSAFE = EventHistory.kind.in_(_INTERRUPTIONS) | (
+    (EventHistory.kind == TimelineKind.RELEASED)
+    & EventHistory.reason.is_not(None)
+    & EventHistory.outcome.is_distinct_from("none")
 )
 MAY_HAVE_HAD_EFFECT = (
     select((func.count(case((_IS_UNSAFE, 1))) > 0) | (func.count() >= MAX_TIMELINE_ENTRIES))
-    .where(event_history.c.event_id == event_failure.c.event_id)
+    .where(EventHistory.event_id == EventFailure.event_id)
     .scalar_subquery()
 )
 """Whether any attempt of a failed event may have had an effect. A full timeline may have lost one."""
 
 # These repeat only together with other kinds, so claims and publishes need not count entries.
 _NOT_TRIMMED = (TimelineKind.CLAIMED, TimelineKind.CANCELLED, TimelineKind.QUARANTINED)
-_INSERT = BulkInsert(event_history, *TimelineEntry._fields, "entry_id", "at")
+_INSERT = BulkInsert(EventHistory, *TimelineEntry._fields, "entry_id", "at")
 _OVERFULL = CompiledStatement(
-    select(event_history.c.event_id)
-    .where(event_history.c.event_id.in_(bindparam("events", expanding=True)))
-    .group_by(event_history.c.event_id)
+    select(EventHistory.event_id)
+    .where(EventHistory.event_id.in_(bindparam("events", expanding=True)))
+    .group_by(EventHistory.event_id)
     .having(func.count() > MAX_TIMELINE_ENTRIES)
 )

@@ -11,24 +11,24 @@ from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, Select, Table, bindparam, delete, func, select, union_all
+from sqlalchemy.orm import Session
 
 from restante.inbox import failures, indexes, locks, ordering, transitions
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import SCHEDULED_FIELDS, NewEvent
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
-from restante.session import Session
+from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
 from restante.storage.clock import database_now
 from restante.storage.due import DueQuery
 from restante.storage.group_commit import RunSeparately
-from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event, timer_entry
 from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200
 MAX_ROUNDS = 10
 MAX_IN_GROUP = 5
 """The most timers that one inbox may run while other requests wait for the same transaction."""
-TIMER_COLUMNS = (lease_entry.c.due_at, timer_entry.c.due_at, scheduled_event.c.due_at)
+TIMER_COLUMNS = (LeaseEntry.due_at, TimerEntry.due_at, ScheduledEvent.due_at)
 """The columns that hold every timer. Each has its own index, except in the small table of leases."""
 DUE_TIMERS = DueQuery(*TIMER_COLUMNS)
 
@@ -79,11 +79,11 @@ def due_inboxes(
 ) -> list[bytes]:
     """Return the ids of up to `limit` inboxes with due timers, in order, starting after `after`."""
     now = database_now(session)
-    leases = _select_due_leases(now).where(lease_entry.c.recipient_id > after)
-    leases = leases.where(*_outside_tenants(lease_entry, skip_tenants))
-    rows = session.execute(leases.order_by(lease_entry.c.recipient_id).limit(limit))
+    leases = _select_due_leases(now).where(LeaseEntry.recipient_id > after)
+    leases = leases.where(*_outside_tenants(LeaseEntry.__table__, skip_tenants))
+    rows = session.execute(leases.order_by(LeaseEntry.recipient_id).limit(limit))
     found = {row.recipient_id for row in rows}
-    for table in (timer_entry, scheduled_event):
+    for table in (TimerEntry.__table__, ScheduledEvent.__table__):
         found |= _find_due_inboxes(session, table, now, limit, skip_tenants)
     return sorted(r for r in found if r > after)[:limit]
 
@@ -92,7 +92,7 @@ def _outside_tenants(table: Table, tenant_ids: Sequence[bytes]) -> list[ColumnEl
     """Return the conditions that leave out the inboxes of some tenants."""
     if not tenant_ids:
         return []
-    tenant_id = select(inbox.c.tenant_id).where(inbox.c.recipient_id == table.c.recipient_id)
+    tenant_id = select(Inbox.tenant_id).where(Inbox.recipient_id == table.c.recipient_id)
     return [tenant_id.scalar_subquery().not_in(tenant_ids)]
 
 
@@ -102,10 +102,10 @@ def _select_due_leases(now: datetime) -> Select[bytes, datetime]:
     An index on `due_at` would slow down every claim and ack. This query instead reads the first
     lease of each inbox that has events in flight (a loose index scan).
     """
-    earliest = func.min(lease_entry.c.due_at)
+    earliest = func.min(LeaseEntry.due_at)
     return (
-        select(lease_entry.c.recipient_id, earliest.label("due_at"))
-        .group_by(lease_entry.c.recipient_id)
+        select(LeaseEntry.recipient_id, earliest.label("due_at"))
+        .group_by(LeaseEntry.recipient_id)
         .having(earliest <= now)
     )
 
@@ -147,12 +147,12 @@ def _append_scheduled(
     """
     now = database_now(session)
     due = (
-        select(scheduled_event)
-        .where(scheduled_event.c.recipient_id == recipient_id, scheduled_event.c.due_at <= now)
-        .order_by(scheduled_event.c.due_at, scheduled_event.c.event_id)
+        select(ScheduledEvent.__table__)
+        .where(ScheduledEvent.recipient_id == recipient_id, ScheduledEvent.due_at <= now)
+        .order_by(ScheduledEvent.due_at, ScheduledEvent.event_id)
         .limit(BATCH_SIZE)
     )
-    if session.execute(due.with_only_columns(scheduled_event.c.event_id).limit(1)).first() is None:
+    if session.execute(due.with_only_columns(ScheduledEvent.event_id).limit(1)).first() is None:
         return 0, False
     inboxes = lock_inboxes(session, [recipient_id], skip_locked=nowait)
     if not inboxes:
@@ -161,16 +161,16 @@ def _append_scheduled(
         return 0, False
     # The inbox lock keeps other timer runs out. A row that a cancellation has locked is skipped for
     # now.
-    sizes = due.with_only_columns(scheduled_event.c.event_id, scheduled_event.c.payload_bytes)
+    sizes = due.with_only_columns(ScheduledEvent.event_id, ScheduledEvent.payload_bytes)
     locked = session.execute(sizes.with_for_update(skip_locked=True)).all()
     if not locked:
         return 0, False
     _leave_group_if_many(session, len(locked))
     fitting = [row.event_id for row in fit_page(locked, lambda row: row.payload_bytes)]
-    load = select(scheduled_event).where(scheduled_event.c.event_id.in_(fitting))
+    load = select(ScheduledEvent.__table__).where(ScheduledEvent.event_id.in_(fitting))
     loaded = {row.event_id: row for row in session.execute(load)}
     rows = [loaded[event_id] for event_id in fitting]
-    session.execute(delete(scheduled_event).where(scheduled_event.c.event_id.in_(fitting)))
+    session.execute(delete(ScheduledEvent).where(ScheduledEvent.event_id.in_(fitting)))
     events = [
         NewEvent(
             **{name: getattr(row, name) for name in SCHEDULED_FIELDS},
@@ -199,7 +199,7 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
             .limit(BATCH_SIZE)
             .subquery()
             .select()
-            for entries in (lease_entry, timer_entry)
+            for entries in (LeaseEntry.__table__, TimerEntry.__table__)
         )
     )
     candidates = session.execute(due.limit(BATCH_SIZE)).all()
@@ -226,7 +226,7 @@ def _decide_timer(row: LockedEvent, now: datetime) -> transitions.Change | None:
 
 
 _LAG = DueQuery(*TIMER_COLUMNS, after=indexes.AT_ONCE)
-_COMPLETED_HEADS = indexes.select_events(timer_entry, *locks.LOCATION_COLUMNS).where(
-    timer_entry.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-    timer_entry.c.due_at == indexes.AT_ONCE,
+_COMPLETED_HEADS = indexes.select_events(TimerEntry.__table__, *locks.LOCATION_COLUMNS).where(
+    TimerEntry.recipient_id.in_(bindparam("recipients", expanding=True)),
+    TimerEntry.due_at == indexes.AT_ONCE,
 )

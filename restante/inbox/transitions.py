@@ -22,9 +22,11 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, func, update
+from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.context import context
+from restante.ids import read_id_time
 from restante.inbox import (
     asks,
     failures,
@@ -45,15 +47,13 @@ from restante.inbox.retries import choose_delay
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
+from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
+from restante.models.types import not_null
 from restante.notifications.notify import notify, record_change
-from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.ids import read_id_time
 from restante.storage.mysql.rendering import as_range
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.transaction import TransactionLocal, before_commit
-from restante.storage.types import not_null
 
 _FOR_FOLLOWERS: TransactionLocal[list[Change]] = TransactionLocal()
 
@@ -606,7 +606,9 @@ def _update_in_groups(
 
 
 def _compile_update(values: type[NamedTuple], **fixed: Any) -> CompiledStatement[tuple[Any, ...]]:
-    columns = {name: bindparam(name, type_=agent_inbox.c[name].type) for name in values._fields}
+    columns = {
+        name: bindparam(name, type_=InboxEvent.__table__.c[name].type) for name in values._fields
+    }
     return CompiledStatement(rows.update_by_pk().where(*rows.IS_LISTED).values(columns | fixed))
 
 
@@ -653,9 +655,9 @@ _UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {
     NewLease: _compile_update(
         NewLease,
         state=State.CLAIMED.value,
-        claim_generation=agent_inbox.c.claim_generation + 1,
-        attempts=agent_inbox.c.attempts + 1,
-        first_claimed_at=func.coalesce(agent_inbox.c.first_claimed_at, bindparam("claimed_at")),
+        claim_generation=InboxEvent.claim_generation + 1,
+        attempts=InboxEvent.attempts + 1,
+        first_claimed_at=func.coalesce(InboxEvent.first_claimed_at, bindparam("claimed_at")),
         due_at=bindparam("claim_expires_at"),
         not_before=None,
         claim_ended_by=ClaimEnd.NONE.value,
@@ -664,13 +666,13 @@ _UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {
     _UnsettledColumns: _compile_update(_UnsettledColumns, **_NO_LEASE),
     _HeadColumns: _compile_update(_HeadColumns),
     _Result: CompiledStatement(
-        update(event_content)
-        .where(*rows.is_listed(event_content))
+        update(EventContent)
+        .where(*rows.is_listed(EventContent.__table__))
         .values(payload=None, question=None, answer=None, result=bindparam("result"))
     ),
 }
 _CANCEL_SCHEDULED = CompiledStatement(
-    update(scheduled_event)
-    .where(scheduled_event.c.event_id.in_(bindparam("events", expanding=True)))
+    update(ScheduledEvent)
+    .where(ScheduledEvent.event_id.in_(bindparam("events", expanding=True)))
     .values(state=State.CANCELLED.value, due_at=None, finished_at=bindparam("now"))
 )

@@ -17,12 +17,12 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, update
+from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import EventOptions
 from restante.inbox.rows import LocatedEvent
 from restante.inbox.timers import run_due
-from restante.session import Session
-from restante.storage.tables.inbox import event_content, scheduled_event
+from restante.models.inbox import EventContent, ScheduledEvent
 
 LOCKED_TIMER_SECONDS = 0.25
 """The pause before a due timer is tried again, if another transaction has locked its event."""
@@ -74,12 +74,12 @@ def mark_awaited(session: Session, event: LocatedEvent) -> None:
 
 
 _MARK = (
-    update(event_content)
+    update(EventContent)
     .filter_by(recipient_id=bindparam("recipient"), sequence_number=bindparam("number"))
     .values(options=bindparam("new_options"))
 )
 _MARK_SCHEDULED = (
-    update(scheduled_event)
+    update(ScheduledEvent)
     .filter_by(event_id=bindparam("event"))
     .values(options=bindparam("new_options"))
 )

@@ -10,7 +10,8 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, update
+from sqlalchemy import delete, insert, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator, lock_operator
 from restante.audit.chain import record
@@ -20,10 +21,9 @@ from restante.egress.errors import BlockReason, EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import parse_url
 from restante.errors import ValidationFailed
-from restante.session import Session
+from restante.models.members import MemberChannel
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import member_channel
+from restante.storage.loading import RowLoader, change_rows
 
 ENCRYPTION_PURPOSE = "member-channel"
 MAX_TOKEN_LENGTH = 1_024
@@ -64,18 +64,18 @@ class Channel:
         return url, token
 
 
-_CHANNELS = RowLoader(Channel, member_channel)
+_CHANNELS = RowLoader(Channel, MemberChannel.__table__)
 
 
 def find_channel(session: Session, member_id: bytes, *, lock: bool = False) -> Channel | None:
     """Return a member's channel, or None if notifications are off."""
-    query = _CHANNELS.select().where(member_channel.c.operator_id == member_id)
+    query = _CHANNELS.select().where(MemberChannel.operator_id == member_id)
     return _CHANNELS.first(session, query.with_for_update() if lock else query)
 
 
 def update_channel(session: Session, member_id: bytes, **values: Any) -> None:
     """Set columns of a member's channel."""
-    session.execute(update(member_channel).filter_by(operator_id=member_id).values(values))
+    session.execute(update(MemberChannel).filter_by(operator_id=member_id).values(values))
 
 
 def save_channel(
@@ -115,7 +115,7 @@ def save_channel(
         "failures": 0,
     }
     if previous is None:
-        session.insert(member_channel, operator_id=member.id, **values)
+        session.execute(insert(MemberChannel).values(operator_id=member.id, **values))
     else:
         values["due_at"] = compute_earliest_attempt(previous, now)
         update_channel(session, member.id, result_at=None, error=None, **values)
@@ -130,7 +130,7 @@ def compute_earliest_attempt(channel: Channel, now: datetime) -> datetime:
 
 def delete_channel(session: Session, member: Operator, *, audit: AuditContext = IN_PROCESS) -> None:
     """Turn off a member's notifications, if they are on."""
-    if session.execute(delete(member_channel).filter_by(operator_id=member.id)).rowcount:
+    if change_rows(session, delete(MemberChannel).filter_by(operator_id=member.id)):
         _audit(session, member, audit, "notifications turned off")
 
 

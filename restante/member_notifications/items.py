@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator, Operator
 from restante.audit.entries import SERVER
@@ -13,7 +15,6 @@ from restante.reporting.alerts import load_alerts
 from restante.reporting.attention import list_problems
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.urgency import Urgency
-from restante.session import Session
 
 OPEN, EXPIRING = "Open questions", "Questions that expire soon"
 MAX_QUESTIONS = 500

@@ -14,9 +14,9 @@ from restante.accounts.operators import Operator
 from restante.crypto import DecryptionFailed
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
+from restante.ids import Prefix, encode_id
 from restante.member_notifications.channels import ALLOW_HINT, Channel, MessageFormat
 from restante.member_notifications.items import EXPIRING, MAX_QUESTIONS, OPEN, Item
-from restante.storage.ids import Prefix, encode_id
 
 log = logging.getLogger("restante.member_notifications")
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import OPERATORS, Operator, get_operator, select_operators
 from restante.auth.rate_limits import limit_attempts
@@ -23,11 +24,10 @@ from restante.errors import NotFound
 from restante.member_notifications import channels, messages
 from restante.member_notifications.history import ItemHistory
 from restante.member_notifications.items import Item, list_alert_items, list_question_items
+from restante.models.members import Member, MemberChannel
 from restante.permissions.roles import Role
 from restante.reporting.stats.snapshot import DepthSnapshot
-from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.tables.accounts import member_channel, operator
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import Database
 
@@ -69,15 +69,15 @@ class MemberNotifier:
         """Return the members whose check is most overdue, and drop outdated alerts."""
 
         def load(session: Session) -> list[Operator]:
-            now, due_at = database_now(session), member_channel.c.due_at
+            now, due_at = database_now(session), MemberChannel.due_at
             self._alerts = {
                 key: entry
                 for key, entry in self._alerts.items()
                 if abs(now - entry[0]) < ALERT_INTERVAL
             }
-            due = select(member_channel.c.operator_id).order_by(due_at).limit(limit)
-            ids = session.scalars(due.where(due_at <= now, not_suspended(member_channel))).all()
-            return OPERATORS.all(session, select_operators().where(operator.c.operator_id.in_(ids)))
+            due = select(MemberChannel.operator_id).order_by(due_at).limit(limit)
+            ids = session.scalars(due.where(due_at <= now, not_suspended(MemberChannel))).all()
+            return OPERATORS.all(session, select_operators().where(Member.operator_id.in_(ids)))
 
         return self.database.run(load)
 
@@ -96,9 +96,9 @@ class MemberNotifier:
         def move(session: Session) -> None:
             now, own = (
                 database_now(session),
-                update(member_channel).filter_by(operator_id=member.id),
+                update(MemberChannel).filter_by(operator_id=member.id),
             )
-            is_due = member_channel.c.due_at <= now
+            is_due = MemberChannel.due_at <= now
             session.execute(own.where(is_due).values(due_at=now + MESSAGE_INTERVAL))
 
         self.database.run(move)

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from sqlalchemy.orm import Session
+
+from restante import models
 from restante.context import context
-from restante.session import Session
 from restante.storage.statements import BulkInsert
-from restante.storage.tables.notifications import notification
 from restante.storage.transaction import TransactionLocal, after_commit, before_commit
 
 _PENDING: TransactionLocal[dict[tuple[bytes, bytes], Notification]] = TransactionLocal()
@@ -75,4 +76,4 @@ def _write_pending(session: Session) -> None:
         after_commit(session, lambda: listener(for_subscribers))
 
 
-_INSERT = BulkInsert(notification, "recipient_id", "project_id", "head")
+_INSERT = BulkInsert(models.notifications.Notification, "recipient_id", "project_id", "head")

@@ -11,13 +11,14 @@ from typing import Any
 
 from sqlalchemy import bindparam, case, func, update
 from sqlalchemy.dialects import mysql, sqlite
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.ids import is_self_test
+from restante.models.inbox import Presence
+from restante.models.types import Instant
 from restante.storage.clock import database_now
-from restante.storage.ids import is_self_test
+from restante.storage.loading import change_rows
 from restante.storage.lookups import find_tenant_ids
-from restante.storage.tables.inbox import presence
-from restante.storage.types import Instant
 
 WRITE_INTERVAL_SECONDS = 10.0
 """The minimum time between one process's writes to an agent's row."""
@@ -73,7 +74,7 @@ def write_presence(
     now = database_now(session)
     statement = _UPDATES[activity]
     values = {"recipients": sorted(recipient_ids), "now": now, "slept_by": now - SLEEP_GAP}
-    if session.execute(statement, values).rowcount == len(recipient_ids):
+    if change_rows(session, statement, values) == len(recipient_ids):
         return
     tenants = find_tenant_ids(session, list(recipient_ids))
     rows = [
@@ -88,32 +89,32 @@ def write_presence(
 
 def _upsert(dialect: str) -> Any:
     if dialect == "sqlite":
-        statement = sqlite.insert(presence)
+        statement = sqlite.insert(Presence)
         return statement.on_conflict_do_update(
             index_elements=["recipient_id"], set_=_conflict_updates(statement.excluded, func.max)
         )
-    insert = mysql.insert(presence)
+    insert = mysql.insert(Presence)
     return insert.on_duplicate_key_update(_conflict_updates(insert.inserted, func.greatest))
 
 
 def _conflict_updates(new: Any, greatest: Any) -> dict[str, Any]:
-    latest = greatest(presence.c.last_seen_at, new.last_seen_at)
+    latest = greatest(Presence.last_seen_at, new.last_seen_at)
     return {"last_seen_at": latest}
 
 
-_NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at
+_NOW, _LAST = bindparam("now", type_=Instant), Presence.last_seen_at
 _UPDATE = (
-    update(presence)
+    update(Presence)
     .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
     .where(
-        presence.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+        Presence.recipient_id.in_(bindparam("recipients", expanding=True)),
     )
 )
 _LATEST = case((_LAST < _NOW, _NOW), else_=_LAST)
-_STAYED_AWAKE = presence.c.requested_at > bindparam("slept_by", type_=Instant)
+_STAYED_AWAKE = Presence.requested_at > bindparam("slept_by", type_=Instant)
 _REQUESTED = (  # In MySQL, an assignment sees the results of earlier ones.
     ("last_seen_at", _LATEST),
-    ("woke_at", case((_STAYED_AWAKE, presence.c.woke_at), else_=_NOW)),
+    ("woke_at", case((_STAYED_AWAKE, Presence.woke_at), else_=_NOW)),
     ("requested_at", _LATEST),
 )
 _UPDATES = {

@@ -11,11 +11,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from sqlalchemy import bindparam, delete, func, select, update
+from sqlalchemy import bindparam, delete, func, insert, select, update
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models.notifications import Node, OpenStream
 from restante.storage.clock import clock_offset, database_now, utc_now_plus
-from restante.storage.tables.notifications import node, open_stream
+from restante.storage.loading import change_rows, insert_many
 
 MAX_STREAMS_PER_AGENT = 8
 NODE_TIMEOUT = timedelta(seconds=30)
@@ -41,8 +42,9 @@ def write_changes(
     """Insert the opened streams and delete the closed ones."""
     if opened:
         now = database_now(session)
-        session.insert_many(
-            open_stream,
+        insert_many(
+            session,
+            OpenStream,
             [
                 {
                     "stream_id": stream.stream_id,
@@ -75,7 +77,7 @@ def replace_streams(
     session: Session, node_id: bytes, streams: Sequence[StreamRegistration]
 ) -> None:
     """Replace all of a node's stream rows."""
-    session.execute(delete(open_stream).where(open_stream.c.node_id == node_id))
+    session.execute(delete(OpenStream).where(OpenStream.node_id == node_id))
     write_changes(session, node_id, streams, ())
 
 
@@ -85,30 +87,30 @@ def record_heartbeat(session: Session, node_id: bytes, *, count: bool = True) ->
     Returns None if the node is new or had been removed, and otherwise 0 if `count` is false.
     """
     now = utc_now_plus(clock_offset(session) // timedelta(microseconds=1))
-    changed = session.execute(update(node).where(node.c.node_id == node_id).values(seen_at=now))
-    if not changed.rowcount:
-        session.insert(node, node_id=node_id, seen_at=now)
+    changed = change_rows(session, update(Node).where(Node.node_id == node_id).values(seen_at=now))
+    if not changed:
+        session.execute(insert(Node).values(node_id=node_id, seen_at=now))
         return None
-    query = select(func.count()).select_from(open_stream).where(open_stream.c.node_id == node_id)
+    query = select(func.count()).select_from(OpenStream).where(OpenStream.node_id == node_id)
     return session.execute(query).scalar_one() if count else 0
 
 
 def list_stream_ids(session: Session, node_id: bytes) -> set[bytes]:
     """Return the ids of a node's registered streams."""
-    rows = session.execute(select(open_stream.c.stream_id).where(open_stream.c.node_id == node_id))
+    rows = session.execute(select(OpenStream.stream_id).where(OpenStream.node_id == node_id))
     return set(rows.scalars())
 
 
 def remove_node(session: Session, node_id: bytes) -> None:
     """Delete a node and its streams."""
-    session.execute(delete(open_stream).where(open_stream.c.node_id == node_id))
-    session.execute(delete(node).where(node.c.node_id == node_id))
+    session.execute(delete(OpenStream).where(OpenStream.node_id == node_id))
+    session.execute(delete(Node).where(Node.node_id == node_id))
 
 
 def count_live_nodes(session: Session) -> int:
     """Return the number of server processes that are using this database."""
-    is_live = node.c.seen_at > database_now(session) - NODE_TIMEOUT
-    query = select(func.count()).select_from(node).where(is_live)
+    is_live = Node.seen_at > database_now(session) - NODE_TIMEOUT
+    query = select(func.count()).select_from(Node).where(is_live)
     return session.execute(query).scalar_one()
 
 
@@ -116,8 +118,8 @@ def prune_nodes(session: Session) -> int:
     """Delete up to 100 nodes not seen for a minute, with their streams. Return how many."""
     dead = sorted(
         session.scalars(
-            select(node.c.node_id)
-            .where(node.c.seen_at < database_now(session) - NODE_RETENTION)
+            select(Node.node_id)
+            .where(Node.seen_at < database_now(session) - NODE_RETENTION)
             .limit(100)
         )
     )
@@ -126,13 +128,9 @@ def prune_nodes(session: Session) -> int:
     return len(dead)
 
 
-_DELETE = delete(open_stream).where(
-    open_stream.c.stream_id.in_(bindparam("streams", expanding=True))
-)
+_DELETE = delete(OpenStream).where(OpenStream.stream_id.in_(bindparam("streams", expanding=True)))
 _STREAMS_BY_AGENT = (
-    select(open_stream.c.stream_id, open_stream.c.recipient_id)
-    .where(open_stream.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .order_by(
-        open_stream.c.recipient_id, open_stream.c.opened_at.desc(), open_stream.c.stream_id.desc()
-    )
+    select(OpenStream.stream_id, OpenStream.recipient_id)
+    .where(OpenStream.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .order_by(OpenStream.recipient_id, OpenStream.opened_at.desc(), OpenStream.stream_id.desc())
 )

@@ -18,14 +18,15 @@ from functools import cache
 
 from sqlalchemy import ColumnElement, TextClause, bindparam, delete, func, select, text
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.lifecycle import State
+from restante.models.types import Id, Instant
 from restante.notifications.notify import Notification, notify
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
-from restante.storage.tables.notifications import notification
-from restante.storage.types import Id, Instant
+from restante.storage.loading import change_rows
 
 GAP_TIMEOUT_SECONDS = 10.0
 """How long a gap in the ids is queried before the tailer checks whether it can still be filled."""
@@ -64,7 +65,7 @@ class Tailer:
             return {}
         statement = _NEWER_OR_IN_GAPS if self._gaps else _NEWER
         rows = session.execute(statement, {"last": self._last_id, "missed": list(self._gaps)})
-        return {row_id: Notification(*fields) for row_id, *fields in rows}
+        return {row[0]: Notification(*row[1:]) for row in rows}
 
     def advance(self, rows: dict[int, Notification]) -> list[Notification]:
         """Move the position past the rows that `read` returned, and return their notifications."""
@@ -84,7 +85,9 @@ class Tailer:
         """Move to an id. Missing ids just before it become gaps, because they may still commit."""
         after = max(after, last - MAX_GAPS)
         recent = session.execute(
-            select(notification.c.notification_id).where(notification.c.notification_id > after)
+            select(models.notifications.Notification.notification_id).where(
+                models.notifications.Notification.notification_id > after
+            )
         )
         self._last_id, self.skipped = last, True
         self._gaps |= self._find_gaps(after, last, set(recent.scalars()))
@@ -96,7 +99,11 @@ class Tailer:
     def _expire_gaps(self, session: Session) -> None:
         now = self._clock()
         old = [i for i, since in self._gaps.items() if since < now - GAP_TIMEOUT_SECONDS]
-        if old and _count_rows(session, notification.c.notification_id.in_(old)) != 0:
+        if (
+            old
+            and _count_rows(session, models.notifications.Notification.notification_id.in_(old))
+            != 0
+        ):
             self._gaps |= dict.fromkeys(old, now)
             return
         for notification_id in old:
@@ -105,7 +112,7 @@ class Tailer:
 
 def _count_rows(session: Session, condition: ColumnElement[bool]) -> int | None:
     """Count the matching rows. Return None if one is locked, which is how an uncommitted row shows."""
-    query = select(func.count()).select_from(notification).where(condition)
+    query = select(func.count()).select_from(models.notifications.Notification).where(condition)
     try:
         return session.scalar(query.with_for_update(read=True, nowait=True))
     except DBAPIError as error:
@@ -119,14 +126,21 @@ def find_last_id(session: Session) -> int:
     return session.scalar(_MAX_ID) or 0
 
 
-_MAX_ID = select(func.max(notification.c.notification_id))
+_MAX_ID = select(func.max(models.notifications.Notification.notification_id))
 _ROWS = (
-    select(*notification.c["notification_id", "recipient_id", "project_id", "head"])
-    .order_by(notification.c.notification_id)
+    select(
+        models.notifications.Notification.notification_id,
+        models.notifications.Notification.recipient_id,
+        models.notifications.Notification.project_id,
+        models.notifications.Notification.head,
+    )
+    .order_by(models.notifications.Notification.notification_id)
     .limit(MAX_ROWS)
 )
-_IS_NEWER = notification.c.notification_id > bindparam("last")
-_IS_IN_GAP = notification.c.notification_id.in_(bindparam("missed", expanding=True))
+_IS_NEWER = models.notifications.Notification.notification_id > bindparam("last")
+_IS_IN_GAP = models.notifications.Notification.notification_id.in_(
+    bindparam("missed", expanding=True)
+)
 _NEWER = _ROWS.where(_IS_NEWER)
 _NEWER_OR_IN_GAPS = _ROWS.where(_IS_NEWER | _IS_IN_GAP)
 
@@ -158,15 +172,16 @@ class NotificationPruner:
         while self._checkpoints and self._checkpoints[0][0] + RETENTION_SECONDS <= now:
             self._expired_id = self._checkpoints.popleft()[1]
         until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1, highest - 1)
-        is_old = notification.c.notification_id <= until
+        is_old = models.notifications.Notification.notification_id <= until
         # The DELETE would wait for an uncommitted row, and then take it before any tailer.
         if until < lowest or not _count_rows(session, is_old):
             return 0
-        return session.execute(delete(notification).where(is_old)).rowcount
+        return change_rows(session, delete(models.notifications.Notification).where(is_old))
 
 
 _ID_RANGE = select(
-    func.min(notification.c.notification_id), func.max(notification.c.notification_id)
+    func.min(models.notifications.Notification.notification_id),
+    func.max(models.notifications.Notification.notification_id),
 )
 
 

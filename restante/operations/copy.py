@@ -26,22 +26,23 @@ from sqlalchemy import (
     select,
     update,
 )
+from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
+from restante.models import metadata
+from restante.models.audit import AuditChain
+from restante.models.database import CommitMark, DatabaseEpoch
+from restante.models.inbox import Inbox, InboxEvent
+from restante.models.notifications import Node, Notification, OpenStream
+from restante.models.stats import Sample
 from restante.operations.incarnation import COPYING, current
-from restante.session import Session
-from restante.storage.tables import metadata
-from restante.storage.tables.audit import audit_chain
-from restante.storage.tables.inbox import agent_inbox, inbox
-from restante.storage.tables.notifications import node, notification, open_stream
-from restante.storage.tables.stats import commit_mark, incarnation, sample
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {
-    node: "the server processes of the source database",
-    open_stream: "the open streams of those processes",
-    notification: "notifications that were already sent",
-    commit_mark: "the last commit of each connection to the source database",
+    Node.__table__: "the server processes of the source database",
+    OpenStream.__table__: "the open streams of those processes",
+    Notification.__table__: "notifications that were already sent",
+    CommitMark.__table__: "the last commit of each connection to the source database",
 }
 """The tables that describe only the old deployment and are not copied, with their content."""
 
@@ -49,7 +50,13 @@ BATCH_SIZE = 500
 BLOB_BATCH_SIZE = 100
 """The batch size for tables in which a row can hold a payload of 256 KiB."""
 
-_ACTIVITY_TABLES = (audit_chain, inbox, agent_inbox, sample, incarnation)
+_ACTIVITY_TABLES = (
+    AuditChain.__table__,
+    Inbox.__table__,
+    InboxEvent.__table__,
+    Sample.__table__,
+    DatabaseEpoch.__table__,
+)
 """The tables that change whenever a database is in use."""
 
 ProgressReporter = Callable[[str], None]
@@ -69,8 +76,12 @@ class TableChecksum:
 
 def copied_tables() -> list[Table]:
     """Return the tables to copy, with the incarnation last."""
-    first = [t for t in metadata.sorted_tables if t not in SKIPPED_TABLES and t is not incarnation]
-    return [*first, incarnation]
+    first = [
+        t
+        for t in metadata.sorted_tables
+        if t not in SKIPPED_TABLES and t is not DatabaseEpoch.__table__
+    ]
+    return [*first, DatabaseEpoch.__table__]
 
 
 def copy(
@@ -118,13 +129,13 @@ def checksum_activity(session: Session) -> dict[str, TableChecksum]:
 
 def finish(session: Session, incarnation_row: RowMapping) -> None:
     """Give the target the source's incarnation, after which it can be served."""
-    session.execute(update(incarnation).values(dict(incarnation_row)))
+    session.execute(update(DatabaseEpoch).values(dict(incarnation_row)))
 
 
 def load_incarnation_row(session: Session) -> RowMapping:
     """Return the database's incarnation row."""
     current(session)
-    return session.execute(select(incarnation)).mappings().one()
+    return session.execute(select(DatabaseEpoch.__table__)).mappings().one()
 
 
 def checksum_table(session: Session, table: Table) -> TableChecksum:
@@ -138,7 +149,11 @@ def checksum_table(session: Session, table: Table) -> TableChecksum:
 
 def non_empty_tables(session: Session) -> list[str]:
     """Return the names of the tables that have rows, except the incarnation and its marks."""
-    tables = (t for t in metadata.sorted_tables if t not in (incarnation, commit_mark))
+    tables = (
+        t
+        for t in metadata.sorted_tables
+        if t not in (DatabaseEpoch.__table__, CommitMark.__table__)
+    )
     return [t.name for t in tables if session.scalar(select(_has_rows(t)))]
 
 
@@ -146,7 +161,7 @@ def _mark_target(source: Session, session: Session) -> None:
     """Mark the target as a partial copy of this source, or verify an existing mark."""
     old = load_incarnation_row(source)
     mark = COPYING + old["incarnation_id"]
-    present = session.execute(select(incarnation).with_for_update()).one_or_none()
+    present = session.execute(select(DatabaseEpoch.__table__).with_for_update()).one_or_none()
     if present is not None and present.incarnation_id.startswith(COPYING):
         if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
             raise CopyError(
@@ -161,8 +176,8 @@ def _mark_target(source: Session, session: Session) -> None:
             f"{', '.join(filled[:5])}{', …' if filled[5:] else ''}. Choose another target, or "
             "empty this database and run `restante db upgrade` on it."
         )
-    session.execute(delete(incarnation))
-    session.execute(insert(incarnation), {**old, "incarnation_id": mark})
+    session.execute(delete(DatabaseEpoch))
+    session.execute(insert(DatabaseEpoch), {**old, "incarnation_id": mark})
 
 
 def _copy_rows(

@@ -17,12 +17,12 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
+from restante.models.database import DatabaseEpoch
 from restante.operations.instance_dir import write_private
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.stats import incarnation
 from restante.storage.url import parse_database_url
 
 
@@ -56,38 +56,38 @@ class Incarnation:
 def begin(session: Session) -> Incarnation:
     """Replace the current incarnation with a new one, and return it."""
     now = database_now(session)
-    previous = session.scalar(select(incarnation.c.started_at).with_for_update())
+    previous = session.scalar(select(DatabaseEpoch.started_at).with_for_update())
     # Incarnations are ordered by their start, and a new primary's clock may be behind.
     started_at = now if previous is None else max(now, previous + timedelta(microseconds=1))
     row = {"incarnation_id": secrets.token_hex(16), "started_at": started_at, "checkpoint": 0}
     if previous is None:
-        session.execute(insert(incarnation).values(row))
+        session.execute(insert(DatabaseEpoch).values(row))
     else:
-        session.execute(update(incarnation).values({**row, "rewound_at": None}))
+        session.execute(update(DatabaseEpoch).values({**row, "rewound_at": None}))
     return current(session)
 
 
 def mark_rewound(session: Session) -> None:
     """Make the servers of a MySQL or MariaDB database refuse requests until `begin` is called."""
-    unmarked = update(incarnation).where(incarnation.c.rewound_at.is_(None))
+    unmarked = update(DatabaseEpoch).where(DatabaseEpoch.rewound_at.is_(None))
     session.execute(unmarked.values(rewound_at=database_now(session)))
 
 
 def rewound_at(session: Session) -> datetime | None:
     """Return when commits were found to be lost, or None if the database can be served."""
-    return session.scalar(select(incarnation.c.rewound_at))
+    return session.scalar(select(DatabaseEpoch.rewound_at))
 
 
 def advance(session: Session) -> Incarnation:
     """Increment the checkpoint and return the incarnation."""
     current(session)
-    session.execute(update(incarnation).values(checkpoint=incarnation.c.checkpoint + 1))
+    session.execute(update(DatabaseEpoch).values(checkpoint=DatabaseEpoch.checkpoint + 1))
     return current(session)
 
 
 def current(session: Session) -> Incarnation:
     """Return the current incarnation, starting one in a new database. Raises HalfCopied."""
-    query = select(incarnation.c.incarnation_id, incarnation.c.started_at, incarnation.c.checkpoint)
+    query = select(DatabaseEpoch.incarnation_id, DatabaseEpoch.started_at, DatabaseEpoch.checkpoint)
     row = session.execute(query).one_or_none()
     if row is None:
         return begin(session)

@@ -11,21 +11,22 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import Column, select, update
+from sqlalchemy import select, update
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.auth import server_keys
 from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.ids import Prefix, encode_id
 from restante.member_notifications import channels
-from restante.session import Session
+from restante.models.auth import ServerKey, SigningKey
+from restante.models.callbacks import CallbackSecret
+from restante.models.members import MemberChannel, OidcTransaction
+from restante.models.sources import SourceSecret
 from restante.sources import secrets as source_secrets
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import member_channel, oidc_transaction, server_key
-from restante.storage.tables.auth import signing_key
-from restante.storage.tables.sources import source_secret
-from restante.storage.tables.webhooks import callback_secret
+from restante.storage.loading import change_rows
 from restante.webhooks import secrets as callback_secrets
 
 BATCH_SIZE = 200
@@ -35,8 +36,8 @@ BATCH_SIZE = 200
 class EncryptedColumn:
     """An encrypted column. `context` returns a row's associated data, which is its non-secret id."""
 
-    column: Column[Any]
-    key: Column[Any]
+    column: QueryableAttribute[Any]
+    key: QueryableAttribute[Any]
     purpose: Callable[[Any], str]
     context: Callable[[Any], str]
 
@@ -46,38 +47,38 @@ class EncryptedColumn:
 
 ENCRYPTED_COLUMNS = (
     EncryptedColumn(
-        server_key.c.private_encrypted,
-        server_key.c.kid,
+        ServerKey.private_encrypted,
+        ServerKey.kid,
         purpose=lambda row: server_keys.encryption_purpose(row.purpose),
         context=lambda row: str(row.kid),
     ),
     EncryptedColumn(
-        signing_key.c.secret_encrypted,
-        signing_key.c.key_id,
+        SigningKey.secret_encrypted,
+        SigningKey.key_id,
         purpose=lambda _: signing_keys.SIGNING_KEY_ENCRYPTION_PURPOSE,
         context=lambda row: encode_id(Prefix.KEY, row.key_id),
     ),
     EncryptedColumn(
-        oidc_transaction.c.verifier_encrypted,
-        oidc_transaction.c.state_hash,
+        OidcTransaction.verifier_encrypted,
+        OidcTransaction.state_hash,
         purpose=lambda _: oidc_state.LOGIN_ENCRYPTION_PURPOSE,
         context=lambda row: row.state_hash.hex(),
     ),
     EncryptedColumn(
-        callback_secret.c.secret_encrypted,
-        callback_secret.c.secret_id,
+        CallbackSecret.secret_encrypted,
+        CallbackSecret.secret_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: callback_secrets.encryption_context(row.secret_id),
     ),
     EncryptedColumn(
-        source_secret.c.secret_encrypted,
-        source_secret.c.secret_id,
+        SourceSecret.secret_encrypted,
+        SourceSecret.secret_id,
         purpose=lambda _: source_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: source_secrets.encryption_context(row.secret_id),
     ),
     EncryptedColumn(
-        member_channel.c.destination_encrypted,
-        member_channel.c.operator_id,
+        MemberChannel.destination_encrypted,
+        MemberChannel.operator_id,
         purpose=lambda _: channels.ENCRYPTION_PURPOSE,
         context=lambda row: row.operator_id.hex(),
     ),
@@ -130,12 +131,13 @@ def reencrypt_batch(
         if newer is None:
             already_current += 1
             continue
-        result = session.execute(
+        result = change_rows(
+            session,
             update(table)
             .where(target.key == key, target.column == ciphertext)
-            .values({target.column: newer})
+            .values({target.column: newer}),
         )
-        reencrypted += result.rowcount
+        reencrypted += result
     last = getattr(rows[-1], target.key.name) if len(rows) == BATCH_SIZE else None
     return ReencryptResult(last, reencrypted, already_current, tuple(undecryptable))
 

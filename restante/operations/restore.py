@@ -20,30 +20,27 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import Table, Update, delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.revocation import mark_revoked
+from restante.ids import new_id
 from restante.inbox import indexes
 from restante.lifecycle import State
-from restante.session import Session
+from restante.models.auth import (
+    AuthorizationCode,
+    Credential,
+    DeviceAuthorization,
+    Login,
+    RefreshToken,
+)
+from restante.models.coordination import AgentMemory, MemoryEntry, Room
+from restante.models.inbox import Inbox, InboxEvent, OrderingKey, ScheduledEvent
+from restante.models.members import MemberSession, OidcTransaction, SignInLink
+from restante.models.notifications import Node, Notification, OpenStream, SubscribeTicket
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.ids import new_id
+from restante.storage.loading import change_rows
 from restante.storage.numbering import SKIP_SIZE, Numbering, load_numbering
-from restante.storage.tables.accounts import (
-    credential,
-    oidc_transaction,
-    operator_session,
-    sign_in_link,
-)
-from restante.storage.tables.auth import (
-    authorization_code,
-    device_authorization,
-    refresh_family,
-    refresh_token,
-)
-from restante.storage.tables.coordination import agent_memory, memory_entry, room
-from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key, scheduled_event
-from restante.storage.tables.notifications import node, notification, open_stream, subscribe_ticket
 
 BATCH_SIZE = 50
 
@@ -62,9 +59,9 @@ def restore_inboxes(
         The last inbox id, or None if there were no more, and the number of inboxes.
     """
     recipients = session.execute(
-        select(inbox.c.recipient_id)
-        .where(inbox.c.recipient_id > after)
-        .order_by(inbox.c.recipient_id)
+        select(Inbox.recipient_id)
+        .where(Inbox.recipient_id > after)
+        .order_by(Inbox.recipient_id)
         .limit(BATCH_SIZE)
         .with_for_update()
     )
@@ -76,7 +73,7 @@ def restore_inboxes(
 
 def delete_stream_records(session: Session) -> None:
     """Delete the backup's stale records of nodes, open streams and notifications."""
-    for table in (open_stream, node, notification):
+    for table in (OpenStream.__table__, Node.__table__, Notification.__table__):
         session.execute(delete(table))
 
 
@@ -84,36 +81,38 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     numbering = load_numbering(session, recipient_id)
     head = numbering.counter + offset
     session.execute(
-        _update_inbox_rows(inbox, recipient_id).values(
+        _update_inbox_rows(Inbox.__table__, recipient_id).values(
             head=head,
             oldest_cursor=head,
             skips=numbering.encode_skip(head),
             epoch=new_id(),
-            fence_floor=inbox.c.fence_floor + offset,
+            fence_floor=Inbox.fence_floor + offset,
         )
     )
     session.execute(
-        _update_inbox_rows(ordering_key, recipient_id).ordered_values(  # MySQL assigns in order.
-            (ordering_key.c.completed_sequence, ordering_key.c.ordering_sequence + offset),
-            (ordering_key.c.ordering_sequence, ordering_key.c.ordering_sequence + offset),
-            (ordering_key.c.fence, ordering_key.c.fence + offset),
+        _update_inbox_rows(
+            OrderingKey.__table__, recipient_id
+        ).ordered_values(  # MySQL assigns in order.
+            (OrderingKey.completed_sequence, OrderingKey.ordering_sequence + offset),
+            (OrderingKey.ordering_sequence, OrderingKey.ordering_sequence + offset),
+            (OrderingKey.fence, OrderingKey.fence + offset),
         )
     )
     # No claim can be resumed, because another worker may have had the event in the lost history.
     session.execute(
-        _update_inbox_rows(agent_inbox, recipient_id)
-        .where(agent_inbox.c.state < State.COMPLETED)
-        .values(claim_generation=agent_inbox.c.claim_generation + offset, claim_ref=None)
+        _update_inbox_rows(InboxEvent.__table__, recipient_id)
+        .where(InboxEvent.state < State.COMPLETED)
+        .values(claim_generation=InboxEvent.claim_generation + offset, claim_ref=None)
     )
-    first = scheduled_event.c.first_generation + offset
+    first = ScheduledEvent.first_generation + offset
     session.execute(
-        _update_inbox_rows(scheduled_event, recipient_id).values(first_generation=first)
+        _update_inbox_rows(ScheduledEvent.__table__, recipient_id).values(first_generation=first)
     )
     # The new generation already rejects the holder. Expire the lease so that the timers end it.
     now = database_now(session)
-    claimed = (agent_inbox.c.recipient_id == recipient_id) & (agent_inbox.c.state == State.CLAIMED)
-    rows = session.execute(select(agent_inbox).where(claimed)).all()
-    session.execute(update(agent_inbox).where(claimed).values(claim_expires_at=now, due_at=now))
+    claimed = (InboxEvent.recipient_id == recipient_id) & (InboxEvent.state == State.CLAIMED)
+    rows = session.execute(select(InboxEvent.__table__).where(claimed)).all()
+    session.execute(update(InboxEvent).where(claimed).values(claim_expires_at=now, due_at=now))
     indexes.move_entries(session, [(row, State.CLAIMED, now) for row in rows])
 
 
@@ -135,14 +134,19 @@ def end_logins(session: Session) -> EndedLogins:
     Repeating this is safe. It also ends those that have started since.
     """
     now = database_now(session)
-    ended = mark_revoked(session, credential.c.kind == DEVICE, now)
-    just_ended = select(credential.c.credential_id).filter_by(revoked_at=now)
-    lost = update(refresh_family).where(refresh_family.c.family_id.in_(just_ended))
+    ended = mark_revoked(session, Credential.kind == DEVICE, now)
+    just_ended = select(Credential.credential_id).filter_by(revoked_at=now)
+    lost = update(Login).where(Login.family_id.in_(just_ended))
     session.execute(lost.values(lost_at=now))
-    for table in (refresh_token, sign_in_link):
+    for table in (RefreshToken.__table__, SignInLink.__table__):
         session.execute(update(table).where(table.c.used_at.is_(None)).values(used_at=now))
-    sessions = session.execute(delete(operator_session)).rowcount
-    for table in (oidc_transaction, device_authorization, authorization_code, subscribe_ticket):
+    sessions = change_rows(session, delete(MemberSession))
+    for table in (
+        OidcTransaction.__table__,
+        DeviceAuthorization.__table__,
+        AuthorizationCode.__table__,
+        SubscribeTicket.__table__,
+    ):
         session.execute(delete(table))
     return EndedLogins(ended, sessions)
 
@@ -159,33 +163,33 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
     """
     minimum = _minimum_from_clock(session)
     agents = session.execute(
-        select(inbox.c.recipient_id, inbox.c.tenant_id)
-        .where(inbox.c.recipient_id > after)
-        .order_by(inbox.c.recipient_id)
+        select(Inbox.recipient_id, Inbox.tenant_id)
+        .where(Inbox.recipient_id > after)
+        .order_by(Inbox.recipient_id)
         .limit(BATCH_SIZE)
     ).all()
     for agent in agents:
         revision = session.scalar(
-            select(agent_memory.c.memory_revision)
+            select(AgentMemory.memory_revision)
             .filter_by(agent_id=agent.recipient_id)
             .with_for_update()
         )
         if revision is None:
             row = {"agent_id": agent.recipient_id, "tenant_id": agent.tenant_id}
             revisions = {"memory_revision": minimum, "oldest_revision": minimum}
-            session.execute(insert(agent_memory), row | revisions)
+            session.execute(insert(AgentMemory), row | revisions)
             continue
         # Always move forward, even if the clock was once far ahead.
         offset = minimum - revision if minimum > revision else SKIP_SIZE
         session.execute(
-            update(agent_memory)
+            update(AgentMemory)
             .filter_by(agent_id=agent.recipient_id)
             .values(memory_revision=revision + offset, oldest_revision=revision + offset)
         )
         session.execute(
-            update(memory_entry)
+            update(MemoryEntry)
             .filter_by(agent_id=agent.recipient_id)
-            .values(revision=memory_entry.c.revision + offset)
+            .values(revision=MemoryEntry.revision + offset)
         )
     return agents[-1].recipient_id if agents else None
 
@@ -193,11 +197,11 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
 def restore_rooms(session: Session) -> None:
     """Advance the post numbers of all rooms. Repeating this is safe: it skips ahead again."""
     minimum = _minimum_from_clock(session)
-    rooms = select(room.c.room_id, room.c.last_number, room.c.skips).with_for_update()
+    rooms = select(Room.room_id, Room.last_number, Room.skips).with_for_update()
     for room_id, last_number, skips in session.execute(rooms).all():
         raised = minimum if last_number < minimum else last_number + SKIP_SIZE
         values = {"last_number": raised, "skips": Numbering(last_number, skips).encode_skip(raised)}
-        session.execute(update(room).where(room.c.room_id == room_id), values)
+        session.execute(update(Room).where(Room.room_id == room_id), values)
 
 
 def _minimum_from_clock(session: Session) -> int:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.accounts.agents import add_agent, pause_agent
 from restante.accounts.grants import replace_grants
@@ -17,19 +18,18 @@ from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.projects import load_projects
 from restante.egress.url import parse_url
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Release, settle_one
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.types import not_null
 from restante.notifications.presence import write_presence
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import parse_scopes
 from restante.questions.inboxes import create_question_inbox
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.types import not_null
 from restante.tokens import new_secret
 from restante.webhooks.approval import ChallengeResult, record_challenge
 from restante.webhooks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint

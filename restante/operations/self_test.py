@@ -9,18 +9,18 @@ from __future__ import annotations
 from datetime import timedelta
 
 from sqlalchemy import delete, insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import EnrolledClient, add_client_secret
 from restante.accounts.grants import add_grants
+from restante.ids import expired_self_test, new_id, new_self_test_id
+from restante.models import metadata
+from restante.models.accounts import Client, Project, Tenant
+from restante.models.inbox import Inbox, InboxEvent
+from restante.models.notifications import Notification
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import expired_self_test, new_id, new_self_test_id
-from restante.storage.tables import metadata
-from restante.storage.tables.accounts import principal, project, tenant
-from restante.storage.tables.inbox import agent_inbox, inbox
-from restante.storage.tables.notifications import notification
 
 PROJECT = "doctor"
 SCOPES = tuple(ProjectScope(PROJECT, verb) for verb in (ScopeAction.PUBLISH, ScopeAction.CLAIM))
@@ -40,10 +40,13 @@ def create_self_test(session: Session) -> EnrolledClient:
     delete_self_test(session, test_id)
     name = f"doctor-{test_id.hex()}"
     for table, values in (
-        (tenant, {"name": name, "require_signatures": False, "created_at": now}),
-        (project, {"project_id": test_id, "slug": PROJECT, "created_at": now}),
-        (principal, {"principal_id": test_id, "kind": "agent", "name": name, "created_at": now}),
-        (inbox, {"recipient_id": test_id, "epoch": new_id(), "changed_at": now}),
+        (Tenant.__table__, {"name": name, "require_signatures": False, "created_at": now}),
+        (Project.__table__, {"project_id": test_id, "slug": PROJECT, "created_at": now}),
+        (
+            Client.__table__,
+            {"principal_id": test_id, "kind": "agent", "name": name, "created_at": now},
+        ),
+        (Inbox.__table__, {"recipient_id": test_id, "epoch": new_id(), "changed_at": now}),
     ):
         session.execute(insert(table).values({"tenant_id": test_id, **values}))
     add_grants(session, test_id, SCOPES)
@@ -55,10 +58,10 @@ def create_self_test(session: Session) -> EnrolledClient:
 def delete_self_test(session: Session, test_id: bytes) -> None:
     """Delete the rows of a self-test from every table whose primary key starts with one of its ids."""
     # The inbox row comes first in the lock order.
-    session.execute(delete(inbox).where(inbox.c.recipient_id == test_id))
-    events = session.scalars(select(agent_inbox.c.event_id).filter_by(recipient_id=test_id)).all()
+    session.execute(delete(Inbox).where(Inbox.recipient_id == test_id))
+    events = session.scalars(select(InboxEvent.event_id).filter_by(recipient_id=test_id)).all()
     notifications = session.scalars(
-        select(notification.c.notification_id).filter_by(recipient_id=test_id)
+        select(Notification.notification_id).filter_by(recipient_id=test_id)
     ).all()
     ids = {"event_id": events, "notification_id": notifications} | {
         name: [test_id] for name in _OWNER_COLUMNS
@@ -71,8 +74,8 @@ def delete_self_test(session: Session, test_id: bytes) -> None:
 
 def prune_self_tests(session: Session) -> int:
     """Delete up to 20 self-tests that were interrupted and have expired, and return their number."""
-    expired = expired_self_test(tenant.c.tenant_id, database_now(session))
-    test_ids = session.scalars(select(tenant.c.tenant_id).where(expired).limit(20)).all()
+    expired = expired_self_test(Tenant.tenant_id, database_now(session))
+    test_ids = session.scalars(select(Tenant.tenant_id).where(expired).limit(20)).all()
     for test_id in test_ids:
         delete_self_test(session, test_id)
     return len(test_ids)

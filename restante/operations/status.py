@@ -10,21 +10,21 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import Table, func, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.inbox.timers import oldest_due
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import Callback
+from restante.models.coordination import Assignment
+from restante.models.notifications import Node, OpenStream
+from restante.models.schedules import Schedule
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission, require
 from restante.reporting.stats.samples import find_last_slot
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import ServerReport, check_connection
 from restante.storage.migrate import revision_through
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.notifications import node, open_stream
-from restante.storage.tables.quarantine import triage_job
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.webhooks import callback
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +56,10 @@ def load_system_status(session: Session, operator: Operator) -> SystemStatus:
     require(operator.role, Permission.TENANTS_READ)
     now = database_now(session)
     nodes = session.execute(
-        select(node.c.node_id, node.c.seen_at, func.count(open_stream.c.stream_id).label("streams"))
-        .outerjoin(open_stream, open_stream.c.node_id == node.c.node_id)
-        .group_by(node.c.node_id, node.c.seen_at)
-        .order_by(node.c.seen_at.desc())
+        select(Node.node_id, Node.seen_at, func.count(OpenStream.stream_id).label("streams"))
+        .outerjoin(OpenStream, OpenStream.node_id == Node.node_id)
+        .group_by(Node.node_id, Node.seen_at)
+        .order_by(Node.seen_at.desc())
     )
     sampled_at = find_last_slot(session)
     return SystemStatus(
@@ -71,10 +71,10 @@ def load_system_status(session: Session, operator: Operator) -> SystemStatus:
         ],
         [
             ("Leases, delays, expiries and scheduled events", oldest_due(session)),
-            ("Bulk jobs, such as redrives", _oldest_due_at(session, triage_job, now)),
-            ("Unread assignments", _oldest_due_at(session, assignment, now)),
-            ("Schedules", _oldest_due_at(session, schedule, now)),
-            ("Webhooks", _oldest_due_at(session, callback, now)),
+            ("Bulk jobs, such as redrives", _oldest_due_at(session, BulkJob.__table__, now)),
+            ("Unread assignments", _oldest_due_at(session, Assignment.__table__, now)),
+            ("Schedules", _oldest_due_at(session, Schedule.__table__, now)),
+            ("Webhooks", _oldest_due_at(session, Callback.__table__, now)),
         ],
         sampled_at,
     )

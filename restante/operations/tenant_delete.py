@@ -12,19 +12,20 @@ from functools import cache, partial
 from typing import Any
 
 from sqlalchemy import RowMapping, Table, and_, delete, or_, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.suspension import lock_tenant, save_status
 from restante.accounts.tenants import Tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import RestanteError
+from restante.ids import Prefix, encode_id
+from restante.models.audit import AuditChain, AuditEntry
+from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
+from restante.models.policies import POLICIES
 from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event, timer_entry
-from restante.storage.tables.policies import POLICIES
+from restante.storage.loading import change_rows
 from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import Database
 
@@ -32,7 +33,12 @@ ProgressReporter = Callable[[Table, int], None]
 """Receives a table and the number of its rows that were just deleted."""
 
 _KEYS_PER_DELETE = 50
-_DELETED_FIRST = (lease_entry, timer_entry, scheduled_event, inbox)
+_DELETED_FIRST = (
+    LeaseEntry.__table__,
+    TimerEntry.__table__,
+    ScheduledEvent.__table__,
+    Inbox.__table__,
+)
 """Without these rows, no timer fires, no event is published and no statistics are sampled."""
 
 
@@ -68,10 +74,15 @@ def delete_tenant(
             for rows in walk(database, path, tenant_id, _list_id_columns(table)):
                 _delete_batch(database, table, rows, report)
     # Transactions that began before the suspension may still add rows, so repeat until none did.
-    while _delete_children(database, tenant, [{tenant.c.tenant_id: tenant_id}], report):
+    while _delete_children(
+        database,
+        models.accounts.Tenant.__table__,
+        [{models.accounts.Tenant.tenant_id: tenant_id}],
+        report,
+    ):
         pass
     if database.run(partial(_delete_tenant_row, tenant_id=tenant_id, audit=audit)):
-        report(tenant, 1)
+        report(models.accounts.Tenant.__table__, 1)
 
 
 def _delete_batch(
@@ -105,13 +116,15 @@ def _delete_rows(session: Session, table: Table, rows: Sequence[RowMapping]) -> 
 
 def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) -> bool:
     """Delete the tenant's row and the end of its audit log. Return False if it is already gone."""
-    if not session.execute(delete(tenant).where(tenant.c.tenant_id == tenant_id)).rowcount:
+    if not change_rows(
+        session, delete(models.accounts.Tenant).where(models.accounts.Tenant.tenant_id == tenant_id)
+    ):
         return False
     # A writer that gets this lock next finds neither the chain nor the tenant, and writes nothing.
-    is_chain = audit_chain.c.chain_id == tenant_id
-    session.execute(select(audit_chain.c.chain_id).where(is_chain).with_for_update())
-    session.execute(delete(audit_entry).where(audit_entry.c.chain_id == tenant_id))
-    session.execute(delete(audit_chain).where(is_chain))
+    is_chain = AuditChain.chain_id == tenant_id
+    session.execute(select(AuditChain.chain_id).where(is_chain).with_for_update())
+    session.execute(delete(AuditEntry).where(AuditEntry.chain_id == tenant_id))
+    session.execute(delete(AuditChain).where(is_chain))
     _record_deletion(session, tenant_id, audit, "finished")
     return True
 
@@ -128,7 +141,7 @@ def _list_child_links(parent: Table) -> list[Link]:
         Link(table, owner)
         for table, policy in POLICIES.items()
         for owner in policy.owners
-        if owner.parent.table is parent and table is not audit_chain
+        if owner.parent.table is parent and table is not AuditChain.__table__
     ]
 
 

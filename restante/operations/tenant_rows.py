@@ -21,11 +21,11 @@ from sqlalchemy import (
     literal,
     select,
 )
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.ids import encode_id
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.policies import POLICIES, Owner
+from restante.ids import encode_id
+from restante.models.accounts import Tenant
+from restante.models.policies import POLICIES, Owner
 from restante.storage.transaction import Database
 
 T = TypeVar("T")
@@ -55,7 +55,9 @@ def list_paths(table: Table) -> list[Path]:
     return [
         (Link(table, owner), *rest)
         for owner in POLICIES[table].owners
-        for rest in ([()] if owner.parent.table is tenant else list_paths(owner.parent.table))
+        for rest in (
+            [()] if owner.parent.table is Tenant.__table__ else list_paths(owner.parent.table)
+        )
     ]
 
 
@@ -82,7 +84,10 @@ def walk(
 
 
 def scan(
-    database: Database, link: Link, owner_ids: Sequence[bytes], columns: Sequence[Column[Any]]
+    database: Database,
+    link: Link,
+    owner_ids: Sequence[bytes],
+    columns: Sequence[Column[Any]],
 ) -> Iterator[Sequence[RowMapping]]:
     """Yield batches of the rows that belong to these owners."""
     prefix = link.owner.prefix
@@ -97,7 +102,11 @@ def scan(
 
 
 def _read_batch(
-    session: Session, link: Link, values: Sequence[Any], columns: Sequence[Column[Any]], after: Key
+    session: Session,
+    link: Link,
+    values: Sequence[Any],
+    columns: Sequence[Column[Any]],
+    after: Key,
 ) -> list[RowMapping]:
     """Read the rows after a key, with one query for each index range that follows it.
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from restante.errors import InsufficientScope, RestanteError
+from restante.ids import Prefix, encode_id
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
-from restante.storage.ids import Prefix, encode_id
 
 _TENANT_WIDE_SCOPES = {
     ScopeAction.PUBLISH: TenantScope.EVENTS_PUBLISH,

@@ -11,25 +11,25 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import RestanteError
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox import failures, ordering, rows, transitions
 from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
 from restante.inbox.retries import load_policy
 from restante.lifecycle import Trigger
+from restante.models.accounts import Client
+from restante.models.inbox import EventCorrelation
 from restante.permissions.roles import PermissionDenied
 from restante.quarantine import redrive
-from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import event_correlation
 
 
 class AssignmentNotAmendable(RestanteError):
@@ -152,11 +152,12 @@ def publish_correction(
         ordering_sequence=position,
     )
     if envelope["correlation_id"] is not None:
-        session.insert(
-            event_correlation,
-            tenant_id=tenant_id,
-            correlation_hash=hash_key(envelope["correlation_id"]),
-            event_id=event_id,
+        session.execute(
+            insert(EventCorrelation).values(
+                tenant_id=tenant_id,
+                correlation_hash=hash_key(envelope["correlation_id"]),
+                event_id=event_id,
+            )
         )
     append(session, [new_event], {found.recipient_id: inbox}, now)
 
@@ -165,9 +166,7 @@ def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
     """Return the envelope's `producer` field. Agents never see an operator's name."""
     name: str | None = "operator"
     if by.kind is ActorKind.SERVICE:
-        query = select(principal.c.name).filter_by(
-            principal_id=decode_id(Prefix.SERVICE, by.id or "")
-        )
+        query = select(Client.name).filter_by(principal_id=decode_id(Prefix.SERVICE, by.id or ""))
         name = session.scalar(query)
     return {"kind": by.kind, "id": by.id, "name": name or by.id, "signed": False}
 

@@ -11,19 +11,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import zip_longest
-from typing import Any
 
-from sqlalchemy import Select, func
+from sqlalchemy import func
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.ids import Prefix, encode_id
 from restante.inbox.error_masks import mask_variables
 from restante.inbox.error_text import clean_error, summarize_error
+from restante.models.inbox import EventFailure
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import EVENT_SENDER, EVENT_TYPE, FailureFilter
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.quarantine import event_failure
 
 MAX_GROUPS = 100
 VARIANT_SCAN_LIMIT = 20
@@ -63,7 +63,7 @@ def list_groups(
 ) -> list[FailureCause]:
     """Return up to MAX_GROUPS causes that match the filter, most frequent first."""
     administrator.require(Permission.QUARANTINE_READ)
-    tenant_id, failure = administrator.tenant_id, event_failure.c
+    tenant_id, failure = administrator.tenant_id, EventFailure
     signature, at = failure.failure_signature, failure.quarantined_at
     groups = (
         select_failures(tenant_id, filters, signature, func.count(), func.min(at), func.max(at))
@@ -72,7 +72,14 @@ def list_groups(
         .limit(MAX_GROUPS)
     )
     samples = (
-        select_failures(tenant_id, filters, *failure["event_id", "recipient_id", "code", "message"])
+        select_failures(
+            tenant_id,
+            filters,
+            failure.event_id,
+            failure.recipient_id,
+            failure.code,
+            failure.message,
+        )
         .add_columns(EVENT_TYPE.label("type"))
         .order_by(failure.event_id.desc())
         .limit(1)
@@ -106,7 +113,7 @@ def mark_variants(
     def has_variants(cause: FailureCause) -> bool:
         of_cause = replace(filters, failure_signature=cause.failure_signature)
         latest = _select_latest(administrator, of_cause, VARIANT_SCAN_LIMIT)
-        messages = session.scalars(latest.with_only_columns(event_failure.c.message))
+        messages = session.scalars(latest.with_only_columns(EventFailure.message))
         return len(set(messages)) > 1
 
     return [replace(c, has_variants=c.count > 1 and has_variants(c)) for c in causes]
@@ -132,11 +139,11 @@ def find_differences(causes: Sequence[FailureCause]) -> dict[str, str]:
     return differences
 
 
-def _select_latest(administrator: Administrator, filters: FailureFilter, limit: int) -> Select[Any]:
+def _select_latest(administrator: Administrator, filters: FailureFilter, limit: int) -> AnySelect:
     """Build a query for the signature, time and id of the latest matching events."""
-    columns = event_failure.c["failure_signature", "quarantined_at", "event_id"]
+    columns = (EventFailure.failure_signature, EventFailure.quarantined_at, EventFailure.event_id)
     query = select_failures(administrator.tenant_id, filters, *columns)
-    return query.order_by(event_failure.c.quarantined_at.desc()).limit(limit)
+    return query.order_by(EventFailure.quarantined_at.desc()).limit(limit)
 
 
 BREAKDOWN_SIZE = 200
@@ -158,9 +165,7 @@ def load_breakdown(
     """Count the latest BREAKDOWN_SIZE events that match the filter, by inbox and by sender."""
     administrator.require(Permission.QUARANTINE_READ)
     latest = _select_latest(administrator, filters, BREAKDOWN_SIZE)
-    rows = session.execute(
-        latest.with_only_columns(event_failure.c.recipient_id, EVENT_SENDER)
-    ).all()
+    rows = session.execute(latest.with_only_columns(EventFailure.recipient_id, EVENT_SENDER)).all()
     inboxes = Counter(encode_id(Prefix.AGENT, recipient_id) for recipient_id, _ in rows)
     senders = Counter(sender for _, sender in rows)
     return CauseBreakdown(len(rows), inboxes.most_common(), senders.most_common())

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.ids import Prefix, encode_id
+from restante.models.inbox import EventFailure
 from restante.quarantine.causes import list_groups
 from restante.quarantine.selection import FailureFilter
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
 
 SCAN_LIMIT = 300
@@ -50,12 +50,12 @@ def find_errors(
         for cause in list_groups(session, administrator, FailureFilter())
         if text.lower() in f"{cause.code}\n{cause.message}".lower()
     }
-    failure = event_failure.c
+    failure = EventFailure
     at = failure.quarantined_at
     for is_quarantined, condition in ((True, at.is_not(None)), (False, at.is_(None))):
         latest = (
             select(failure.failure_signature, failure.code, failure.message, failure.event_id)
-            .with_hint(event_failure, FailureFilter().index_hint(), "mysql")
+            .with_hint(EventFailure, FailureFilter().index_hint(), "mysql")
             .where(failure.tenant_id == administrator.tenant_id, condition)
             .order_by(at.desc())
             .limit(SCAN_LIMIT)

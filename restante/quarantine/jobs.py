@@ -13,13 +13,18 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import delete, func, select, update
+from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action, AuditOutcome
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.publishing.reachability import get_presences
+from restante.models.accounts import Client
+from restante.models.audit import AuditEntry
+from restante.models.bulk import BulkJob, BulkJobItem
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_may_amend
 from restante.quarantine.selection import (
@@ -29,14 +34,9 @@ from restante.quarantine.selection import (
     select_by_ids,
 )
 from restante.quarantine.waiting_events import WaitingFilter, select_waiting
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.loading import RowLoader, fetch_one
+from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_many
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.quarantine import triage_item, triage_job
 
 
 class TriageAction(StrEnum):
@@ -181,7 +181,7 @@ class TriageJob:
         return None if self.canary_id is None else encode_id(Prefix.EVENT, self.canary_id)
 
 
-JOBS = RowLoader(TriageJob, triage_job)
+JOBS = RowLoader(TriageJob, BulkJob.__table__)
 
 
 class SelectionChanged(ValidationFailed):
@@ -239,7 +239,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         {"job_id": job_id, "ordinal": n, "event_id": event_id}
         for n, event_id in enumerate(_eligible_ids(request, selection))
     ]
-    session.insert_many(triage_item, items)
+    insert_many(session, BulkJobItem, items)
     administrator.record(
         session,
         _AUDIT_ACTIONS[request.action],
@@ -260,19 +260,20 @@ def insert_job(
 ) -> bytes:
     """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
     job_id, now, actor = new_id(), database_now(session), administrator.audit.actor
-    session.insert(
-        triage_job,
-        job_id=job_id,
-        tenant_id=administrator.tenant_id,
-        action=action,
-        state=JobState.RUNNING if has_work else JobState.COMPLETED,
-        reason=reason,
-        actor_kind=actor.kind,
-        actor_id=actor.id,
-        created_at=now,
-        finished_at=None if has_work else now,
-        due_at=now if has_work else None,
-        **columns,
+    session.execute(
+        insert(BulkJob).values(
+            job_id=job_id,
+            tenant_id=administrator.tenant_id,
+            action=action,
+            state=JobState.RUNNING if has_work else JobState.COMPLETED,
+            reason=reason,
+            actor_kind=actor.kind,
+            actor_id=actor.id,
+            created_at=now,
+            finished_at=None if has_work else now,
+            due_at=now if has_work else None,
+            **columns,
+        )
     )
     return job_id
 
@@ -300,14 +301,15 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
     # A redrive keeps its items, so that it can be continued (see `remaining`).
     if found.state == JobState.RUNNING and found.action != TriageAction.REDRIVE:
         # Lock order: the job's items, then the job, as in the runner.
-        session.execute(delete(triage_item).filter_by(job_id=found.job_id))
-    ended = session.execute(
-        update(triage_job)
+        session.execute(delete(BulkJobItem).filter_by(job_id=found.job_id))
+    ended = change_rows(
+        session,
+        update(BulkJob)
         .filter_by(job_id=found.job_id, state=JobState.RUNNING)
         .values(build_end_values(JobState.CANCELLED, database_now(session)))
-        .values(amended_payload=None)
+        .values(amended_payload=None),
     )
-    if ended.rowcount:
+    if ended:
         administrator.record(session, Action.JOB_CANCEL, found.public_id)
     return _get_job(session, administrator.tenant_id, job_id)
 
@@ -347,8 +349,8 @@ def _put_online_first(session: Session, selection: TriageSelection) -> TriageSel
     if len(recipient_ids) < 2:
         return selection
     presences = get_presences(session, recipient_ids)
-    may_claim = select(principal.c.principal_id).filter_by(status=ClientStatus.ACTIVE, paused=False)
-    rows = session.scalars(may_claim.where(principal.c.principal_id.in_(presences)))
+    may_claim = select(Client.principal_id).filter_by(status=ClientStatus.ACTIVE, paused=False)
+    rows = session.scalars(may_claim.where(Client.principal_id.in_(presences)))
     online = {agent_id for agent_id in rows if presences[agent_id]["mode"] != "away"}
     events = sorted(selection.events, key=lambda id_: selection.recipients[id_] not in online)
     return replace(selection, events=events)
@@ -378,11 +380,13 @@ def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
 
 def find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
     """Return the row of one of the tenant's jobs, or raise NotFound."""
-    return fetch_one(session, select(triage_job).filter_by(tenant_id=tenant_id, job_id=job_id))
+    return fetch_one(
+        session, select(BulkJob.__table__).filter_by(tenant_id=tenant_id, job_id=job_id)
+    )
 
 
 def _get_job(session: Session, tenant_id: bytes, job_id: bytes | None) -> TriageJob:
-    query = JOBS.select().where(triage_job.c.tenant_id == tenant_id, triage_job.c.job_id == job_id)
+    query = JOBS.select().where(BulkJob.tenant_id == tenant_id, BulkJob.job_id == job_id)
     return JOBS.one(session, query)
 
 
@@ -395,9 +399,9 @@ def list_jobs(
     """Return a page of the tenant's jobs, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
     list_key = ("jobs", administrator.tenant_id.hex())
-    query = JOBS.select().where(triage_job.c.tenant_id == administrator.tenant_id)
+    query = JOBS.select().where(BulkJob.tenant_id == administrator.tenant_id)
     page = fetch_page(
-        session, query, list_key, by=triage_job.c.job_id, limit=limit, token=token, descending=True
+        session, query, list_key, by=BulkJob.job_id, limit=limit, token=token, descending=True
     )
     return page.map(JOBS.build)
 
@@ -413,10 +417,10 @@ def find_cancelling_actor(
     administrator.require(Permission.QUARANTINE_READ)
     if job.state is not JobState.CANCELLED or job.stop_reason is not None:
         return None
-    query = select(func.coalesce(audit_entry.c.actor_id, audit_entry.c.actor_kind)).where(
-        audit_entry.c.chain_id == administrator.tenant_id,
-        audit_entry.c.action == Action.JOB_CANCEL.value,
-        audit_entry.c.target == job.public_id,
-        audit_entry.c.outcome == AuditOutcome.DONE.value,
+    query = select(func.coalesce(AuditEntry.actor_id, AuditEntry.actor_kind)).where(
+        AuditEntry.chain_id == administrator.tenant_id,
+        AuditEntry.action == Action.JOB_CANCEL.value,
+        AuditEntry.target == job.public_id,
+        AuditEntry.outcome == AuditOutcome.DONE.value,
     )
     return session.scalar(query.limit(1))

@@ -7,25 +7,26 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import Select, and_, or_, select
+from sqlalchemy import and_, or_, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.context import PAGE_BYTES
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import failures
 from restante.inbox.envelope import serialize_event
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import LocatedEvent, find_event
 from restante.lifecycle import State
+from restante.models.inbox import EventFailure
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import FailureFilter
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
 from restante.storage.pagination import Page
-from restante.storage.tables.quarantine import event_failure
 
 COUNT_CAP = 10_000
 """Counts are exact up to this number."""
@@ -37,7 +38,7 @@ def count_quarantined(
     """Count the quarantined events of the tenant or of one cause, stopping at `COUNT_CAP` + 1."""
     administrator.require(Permission.QUARANTINE_READ)
     filters = FailureFilter(failure_signature=failure_signature)
-    query = select_failures(administrator.tenant_id, filters, event_failure.c.quarantined_at)
+    query = select_failures(administrator.tenant_id, filters, EventFailure.quarantined_at)
     return count_rows(session, query.limit(COUNT_CAP + 1))
 
 
@@ -60,7 +61,11 @@ def list_quarantined(
     # pages.
     list_key = ("quarantined", administrator.tenant_id.hex(), repr(replace(filters, since=None)))
     position = pagination.decode(session, list_key, token)
-    at, signature, id_ = event_failure.c["quarantined_at", "failure_signature", "event_id"]
+    at, signature, id_ = (
+        EventFailure.quarantined_at,
+        EventFailure.failure_signature,
+        EventFailure.event_id,
+    )
     query = (
         select_failures(administrator.tenant_id, filters, at, signature, id_)
         .order_by(at.desc(), signature.desc(), id_.desc())  # This is the index order.
@@ -94,12 +99,12 @@ def list_quarantined(
     return Page(events, pagination.paginate(session, list_key, rows, limit, list).next_token)
 
 
-def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> Select[Any]:
+def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> AnySelect:
     """Select columns of the matching quarantined events, through the index that suits the filter."""
     return (
         select(*columns)
-        .with_hint(event_failure, filters.index_hint(), "mysql")
-        .where(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
+        .with_hint(EventFailure, filters.index_hint(), "mysql")
+        .where(EventFailure.tenant_id == tenant_id, EventFailure.quarantined_at.is_not(None))
         .where(*filters.conditions())
     )
 

@@ -6,14 +6,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import func, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.inbox import EventFailure
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import CauseCount
 from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
-from restante.session import Session
-from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
 MAX_JOBS = 20
 """The maximum number of jobs to report."""
@@ -63,12 +64,12 @@ def list_job_progress(
     """
     administrator.require(Permission.QUARANTINE_READ)
     query = JOBS.select().where(
-        triage_job.c.tenant_id == administrator.tenant_id, triage_job.c.due_at.is_not(None)
+        BulkJob.tenant_id == administrator.tenant_id, BulkJob.due_at.is_not(None)
     )
     if job_id is not None:
-        query = query.where(triage_job.c.job_id == job_id)
-    query = query.where(triage_job.c.action.in_(sorted(QUARANTINE_ACTIONS)))
-    jobs = JOBS.all(session, query.order_by(triage_job.c.job_id.desc()).limit(MAX_JOBS))
+        query = query.where(BulkJob.job_id == job_id)
+    query = query.where(BulkJob.action.in_(sorted(QUARANTINE_ACTIONS)))
+    jobs = JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(MAX_JOBS))
     return [_load_progress(session, job, target) for job in jobs]
 
 
@@ -78,29 +79,29 @@ def _load_progress(
     if job.created_at is None:  # A dry run is not stored, so it has no remaining events.
         return JobProgress(job, (), truncated=False)
     next_items = (
-        select(triage_item.c.event_id)
+        select(BulkJobItem.event_id)
         .filter_by(job_id=job.job_id)
-        .order_by(triage_item.c.ordinal)
+        .order_by(BulkJobItem.ordinal)
         .limit(SCAN_LIMIT)
         .subquery()
     )
     query = (
         select(
-            event_failure.c.failure_signature,
+            EventFailure.failure_signature,
             func.max(EVENT_TYPE).label("type"),
-            func.max(event_failure.c.code).label("code"),
-            func.max(event_failure.c.message).label("message"),
+            func.max(EventFailure.code).label("code"),
+            func.max(EventFailure.message).label("message"),
             func.count().label("count"),
-            (func.count(event_failure.c.message.distinct()) > 1).label("has_variants"),
+            (func.count(EventFailure.message.distinct()) > 1).label("has_variants"),
         )
-        .join(next_items, next_items.c.event_id == event_failure.c.event_id)
+        .join(next_items, next_items.c.event_id == EventFailure.event_id)
         .where(was_quarantined_by(session, job.created_at))
-        .group_by(event_failure.c.failure_signature)
-        .order_by(func.count().desc(), event_failure.c.failure_signature)
+        .group_by(EventFailure.failure_signature)
+        .order_by(func.count().desc(), EventFailure.failure_signature)
     )
     if isinstance(target, FailureFilter):
         query = query.where(*target.conditions())
     elif target is not None:
-        query = query.where(event_failure.c.event_id.in_([item for item in target if item]))
+        query = query.where(EventFailure.event_id.in_([item for item in target if item]))
     remaining = [CauseCount(**row) for row in session.execute(query).mappings()]
     return JobProgress(job, tuple(remaining), job.remaining > SCAN_LIMIT)

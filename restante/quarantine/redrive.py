@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from sqlalchemy import bindparam, func, select, update
+from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
 from restante.inbox import failures, locks, ordering, rows, transitions
 from restante.inbox.envelope import reset_hops
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import State, Trigger
-from restante.session import Session
+from restante.models.accounts import Client
+from restante.models.inbox import EventContent
 from restante.storage.numbering import count_positions, load_numbering
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import event_content
 
 
 class NotQuarantined(RestanteError):
@@ -86,7 +86,7 @@ def discard(
 
 def is_removed(session: Session, agent_id: bytes) -> bool:
     """Return whether an agent was removed."""
-    return session.scalar(select(principal.c.status).filter_by(principal_id=agent_id)) == "removed"
+    return session.scalar(select(Client.status).filter_by(principal_id=agent_id)) == "removed"
 
 
 def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
@@ -132,6 +132,6 @@ def lock_quarantined(session: Session, found: rows.LocatedEvent) -> locks.Locked
     return locked
 
 
-_UPDATE_CONTENT = update(event_content).filter_by(
+_UPDATE_CONTENT = update(EventContent).filter_by(
     recipient_id=bindparam("recipient"), sequence_number=bindparam("number")
 )

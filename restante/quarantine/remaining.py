@@ -11,19 +11,21 @@ from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import delete, func, insert, literal, select, true, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.ids import Prefix, encode_id
 from restante.inbox.failures import OVERALL_OUTCOME
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.inbox import EventFailure
+from restante.models.types import Id
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import change_rows
 from restante.storage.prune import prune_by_id
-from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 from restante.storage.tenant_status import not_suspended
-from restante.storage.types import Id
 
 JOB_RETENTION = timedelta(days=30)
 """How long a job is kept after it has ended."""
@@ -41,13 +43,14 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
     """
     administrator.require(Permission.EVENTS_REDRIVE)
     job, now = jobs.find_job_row(session, administrator.tenant_id, job_id), database_now(session)
-    resumed = session.execute(
-        update(triage_job)
+    resumed = change_rows(
+        session,
+        update(BulkJob)
         .filter_by(job_id=job.job_id, state=jobs.JobState.RUNNING, resumed_at=None)
-        .where(triage_job.c.canary_id.is_not(None))
-        .values(resumed_at=now, due_at=now)
+        .where(BulkJob.canary_id.is_not(None))
+        .values(resumed_at=now, due_at=now),
     )
-    if resumed.rowcount:
+    if resumed:
         _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the first event")
 
 
@@ -70,11 +73,11 @@ def continue_job(
     if job.state != jobs.JobState.CANCELLED:
         return None
     # Lock order: the job's items, then the job. The first item serves as the lock of the list.
-    is_remaining = triage_item.c.job_id == job.job_id
+    is_remaining = BulkJobItem.job_id == job.job_id
     first = session.scalar(
-        select(triage_item.c.ordinal)
+        select(BulkJobItem.ordinal)
         .where(is_remaining)
-        .order_by(triage_item.c.ordinal)
+        .order_by(BulkJobItem.ordinal)
         .limit(1)
         .with_for_update()
     )
@@ -93,8 +96,10 @@ def continue_job(
         matched=total,
         total=total,
     )
-    items = select(literal(new_id, Id), triage_item.c.ordinal - first, triage_item.c.event_id)
-    session.execute(insert(triage_item).from_select(list(triage_item.c), items.where(is_remaining)))
+    items = select(literal(new_id, Id), BulkJobItem.ordinal - first, BulkJobItem.event_id)
+    session.execute(
+        insert(BulkJobItem).from_select(list(BulkJobItem.__table__.c), items.where(is_remaining))
+    )
     _drop_remaining(session, job.job_id, continued_as=new_id)
     reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
     _audit(session, administrator, Action.JOB_CONTINUE, job, reason)
@@ -109,12 +114,13 @@ def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | 
     """
     administrator.require(Permission.EVENTS_REDRIVE)
     job = jobs.find_job_row(session, administrator.tenant_id, job_id)
-    dismissed = session.execute(
-        update(triage_job)
+    dismissed = change_rows(
+        session,
+        update(BulkJob)
         .filter_by(job_id=job.job_id, needs_attention=True)
-        .values(needs_attention=False)
+        .values(needs_attention=False),
     )
-    if dismissed.rowcount:
+    if dismissed:
         _audit(session, administrator, Action.JOB_DISMISS, job)
 
 
@@ -124,32 +130,32 @@ def list_stopped_jobs(
     """Return the jobs that their first event stopped and that need a decision, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
     query = jobs.JOBS.select().where(*_needs_attention(administrator.tenant_id))
-    return jobs.JOBS.all(session, query.order_by(triage_job.c.job_id.desc()).limit(limit))
+    return jobs.JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(limit))
 
 
 def has_remaining(session: Session, job_id: bytes | None) -> bool:
     """Return whether a job still has a list of events that it has not reached."""
-    query = select(triage_item.c.ordinal).filter_by(job_id=job_id).limit(1)
+    query = select(BulkJobItem.ordinal).filter_by(job_id=job_id).limit(1)
     return session.scalar(query) is not None
 
 
 def count_outcomes(session: Session, job_id: bytes | None) -> list[tuple[str, int]]:
     """Count a job's next 2,000 events by their `OVERALL_OUTCOME`."""
-    outcome = select(OVERALL_OUTCOME).where(event_failure.c.event_id == triage_item.c.event_id)
-    query = select(outcome.scalar_subquery()).where(triage_item.c.job_id == job_id)
-    outcomes = session.scalars(query.order_by(triage_item.c.ordinal).limit(2000))
+    outcome = select(OVERALL_OUTCOME).where(EventFailure.event_id == BulkJobItem.event_id)
+    query = select(outcome.scalar_subquery()).where(BulkJobItem.job_id == job_id)
+    outcomes = session.scalars(query.order_by(BulkJobItem.ordinal).limit(2000))
     return Counter(filter(None, outcomes)).most_common()
 
 
 def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
     """Close the stopped jobs whose remaining events have all left the quarantine in other ways."""
-    stopped = select(triage_job.c.job_id).where(*_needs_attention(tenant_id))
-    for job_id in session.scalars(stopped.order_by(triage_job.c.job_id)).all():
+    stopped = select(BulkJob.job_id).where(*_needs_attention(tenant_id))
+    for job_id in session.scalars(stopped.order_by(BulkJob.job_id)).all():
         quarantined = (
-            select(triage_item.c.ordinal)
+            select(BulkJobItem.ordinal)
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            .join(event_failure, event_failure.c.event_id == triage_item.c.event_id)
-            .where(triage_item.c.job_id == job_id, event_failure.c.quarantined_at.is_not(None))
+            .join(EventFailure, EventFailure.event_id == BulkJobItem.event_id)
+            .where(BulkJobItem.job_id == job_id, EventFailure.quarantined_at.is_not(None))
         )
         if session.scalar(quarantined.limit(1)) is None:
             _drop_remaining(session, job_id)
@@ -157,20 +163,20 @@ def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
 
 def prune_jobs(session: Session) -> int:
     """Delete a batch of jobs that are past JOB_RETENTION, and return how many there were."""
-    is_old = triage_job.c.finished_at < database_now(session) - JOB_RETENTION
-    ids = select(triage_job.c.job_id).where(is_old, not_suspended(triage_job))
-    batch = ids.order_by(triage_job.c.finished_at).limit(PRUNE_BATCH_SIZE)
-    return prune_by_id(session, batch, triage_item, triage_job)
+    is_old = BulkJob.finished_at < database_now(session) - JOB_RETENTION
+    ids = select(BulkJob.job_id).where(is_old, not_suspended(BulkJob))
+    batch = ids.order_by(BulkJob.finished_at).limit(PRUNE_BATCH_SIZE)
+    return prune_by_id(session, batch, BulkJobItem, BulkJob)
 
 
 def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:
-    return triage_job.c.tenant_id == tenant_id, triage_job.c.needs_attention == true()
+    return BulkJob.tenant_id == tenant_id, BulkJob.needs_attention == true()
 
 
 def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
-    session.execute(delete(triage_item).where(triage_item.c.job_id == job_id))
+    session.execute(delete(BulkJobItem).where(BulkJobItem.job_id == job_id))
     session.execute(
-        update(triage_job).filter_by(job_id=job_id).values(needs_attention=False, **values)
+        update(BulkJob).filter_by(job_id=job_id).values(needs_attention=False, **values)
     )
 
 

@@ -9,22 +9,22 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import can_receive
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused
+from restante.ids import Prefix, encode_id, new_id
 from restante.inbox import retention, rows, timeline
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
+from restante.models.inbox import ArchivedEvent
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
 from restante.quarantine.redrive import is_removed
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.inbox import archived_event
 
 _ASK_PRODUCER = "If the work is needed, ask the sender to publish a new event."
 REMEDIES = {
@@ -83,7 +83,7 @@ def republish(
         now=now,
     )
     session.execute(
-        update(archived_event).filter_by(event_id=found.event_id).values(republished_as=copy_id)
+        update(ArchivedEvent).filter_by(event_id=found.event_id).values(republished_as=copy_id)
     )
     old_id, new_public_id = (
         encode_id(Prefix.EVENT, found.event_id),

@@ -18,6 +18,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, select, true, update
+from sqlalchemy.orm import Session
 
 from restante.audit.entries import Actor, ActorKind
 from restante.context import context
@@ -26,17 +27,16 @@ from restante.inbox import cancel, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.inbox import EventFailure, InboxEvent
+from restante.models.types import not_null
 from restante.quarantine import amend, redrive
 from restante.quarantine.jobs import JobState, TriageAction, build_end_values
 from restante.quarantine.remaining import close_resolved_jobs
 from restante.quarantine.selection import was_quarantined_by
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.loading import count_rows
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
+from restante.storage.loading import change_rows, count_rows
 from restante.storage.tenant_status import not_suspended
-from restante.storage.types import not_null
 
 CANARY_TIMEOUT = timedelta(minutes=10)
 """How long an agent may hold its claim on the canary before the job stops."""
@@ -83,7 +83,7 @@ def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) 
     """Return whether an event that is not completed has failed again or can never complete."""
     if event.state in FINAL_STATES or event.state is State.QUARANTINED:
         return True
-    failed_at = session.scalar(select(event_failure.c.failed_at).filter_by(event_id=event.event_id))
+    failed_at = session.scalar(select(EventFailure.failed_at).filter_by(event_id=event.event_id))
     if redrive.is_removed(session, event.recipient_id):
         return True
     return failed_at is not None and failed_at > since
@@ -118,7 +118,7 @@ SKIPPED_ERRORS = (
 
 def tenants_with_due_jobs(session: Session) -> list[bytes]:
     """Return the ids of the tenants that have a job that is due."""
-    due = select(triage_job.c.tenant_id).where(triage_job.c.due_at <= database_now(session))
+    due = select(BulkJob.tenant_id).where(BulkJob.due_at <= database_now(session))
     return list(set(session.scalars(due)))
 
 
@@ -126,15 +126,15 @@ def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
     """Lease a due job of one tenant or of any, and return its id, or None if no job is available."""
     now = database_now(session)
     job_id: bytes | None = session.scalar(
-        select(triage_job.c.job_id)
-        .where(triage_job.c.due_at <= now, not_suspended(triage_job))
-        .where(true() if tenant_id is None else triage_job.c.tenant_id == tenant_id)
-        .order_by(triage_job.c.due_at)
+        select(BulkJob.job_id)
+        .where(BulkJob.due_at <= now, not_suspended(BulkJob))
+        .where(true() if tenant_id is None else BulkJob.tenant_id == tenant_id)
+        .order_by(BulkJob.due_at)
         .limit(1)
         .with_for_update(skip_locked=True)
     )
     if job_id is not None:
-        session.execute(update(triage_job).filter_by(job_id=job_id).values(due_at=now + JOB_LEASE))
+        session.execute(update(BulkJob).filter_by(job_id=job_id).values(due_at=now + JOB_LEASE))
     return job_id
 
 
@@ -169,7 +169,7 @@ def run_batch(
     Raises:
         BatchConflict: Another worker processed the same events, or the job was cancelled.
     """
-    job = session.execute(select(triage_job).where(triage_job.c.job_id == job_id)).first()
+    job = session.execute(select(BulkJob.__table__).where(BulkJob.job_id == job_id)).first()
     if job is None or job.state != JobState.RUNNING:
         return 0
     if job.action == TriageAction.ERASE:
@@ -179,13 +179,13 @@ def run_batch(
     if job.canary_id is not None and job.resumed_at is None:
         changes = check_canary(session, job)
         # An operator may have chosen to continue in the meantime.
-        _update_job(session, job_id, triage_job.c.resumed_at.is_(None), **changes)
+        _update_job(session, job_id, BulkJob.resumed_at.is_(None), **changes)
         return run_batch(session, job_id, limit=limit) if "resumed_at" in changes else 0
     is_canary = job.canary and not job.done
     items = session.execute(
-        select(triage_item.c.ordinal, triage_item.c.event_id)
+        select(BulkJobItem.ordinal, BulkJobItem.event_id)
         .filter_by(job_id=job_id)
-        .order_by(triage_item.c.ordinal)
+        .order_by(BulkJobItem.ordinal)
         .limit(1 if is_canary or job.stagger_ms else limit)
     ).all()
     if not items:
@@ -202,18 +202,17 @@ def run_batch(
         session, job, _lock_eligible(session, job, [i.event_id for i in items])
     )
     counts = {
-        "done": triage_job.c.done + len(processed),
-        "skipped": triage_job.c.skipped + len(items) - len(processed),
+        "done": BulkJob.done + len(processed),
+        "skipped": BulkJob.skipped + len(items) - len(processed),
     }
     canary_values = start_canary(session, processed[0]) if is_canary and processed else {}
-    deleted = session.execute(
-        delete(triage_item).where(
-            triage_item.c.job_id == job_id, triage_item.c.ordinal.between(first, last)
-        )
+    deleted = change_rows(
+        session,
+        delete(BulkJobItem).where(
+            BulkJobItem.job_id == job_id, BulkJobItem.ordinal.between(first, last)
+        ),
     )
-    if deleted.rowcount != len(items) or not _update_job(
-        session, job_id, **counts, **canary_values
-    ):
+    if deleted != len(items) or not _update_job(session, job_id, **counts, **canary_values):
         raise BatchConflict
     return len(items)
 
@@ -240,7 +239,7 @@ def _run_scan(session: Session, job: Any, scan: Scan, limit: int) -> int:
     values = {"position": position, "done": done, "total": total, "matched": total}
     if position is None:
         values |= build_end_values(JobState.COMPLETED, database_now(session))
-    is_unchanged = triage_job.c.position.is_not_distinct_from(job.position)
+    is_unchanged = BulkJob.position.is_not_distinct_from(job.position)
     if not _update_job(session, job.job_id, is_unchanged, **values):
         raise BatchConflict
     return 0 if position is None else limit
@@ -257,17 +256,15 @@ class BatchConflict(RestanteError):
 
 def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
     """Lock the inboxes, and return the events that are still candidates for the job's action."""
-    recipient_query = select(agent_inbox.c.recipient_id).where(
-        agent_inbox.c.event_id.in_(event_ids)
-    )
+    recipient_query = select(InboxEvent.recipient_id).where(InboxEvent.event_id.in_(event_ids))
     # Lock all inbox rows in ascending order before the first event. This also prevents a concurrent
     # redrive.
     if recipients := set(session.scalars(recipient_query)):
         lock_inboxes(session, recipients)
     if job.action == TriageAction.CANCEL:
         return list(event_ids)
-    query = select(event_failure.c.event_id).where(
-        event_failure.c.event_id.in_(event_ids), was_quarantined_by(session, job.created_at)
+    query = select(EventFailure.event_id).where(
+        EventFailure.event_id.in_(event_ids), was_quarantined_by(session, job.created_at)
     )
     quarantined = set(session.scalars(query))
     return [event_id for event_id in event_ids if event_id in quarantined]
@@ -315,9 +312,10 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> None:
 
 def _update_job(session: Session, job_id: bytes, *conditions: Any, **values: Any) -> bool:
     """Update the job if it is still running, and return whether it was."""
-    changed = session.execute(
-        update(triage_job)
-        .where(triage_job.c.job_id == job_id, triage_job.c.state == JobState.RUNNING, *conditions)
-        .values(values)
+    changed = change_rows(
+        session,
+        update(BulkJob)
+        .where(BulkJob.job_id == job_id, BulkJob.state == JobState.RUNNING, *conditions)
+        .values(values),
     )
-    return bool(changed.rowcount)
+    return bool(changed)

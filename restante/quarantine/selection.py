@@ -11,23 +11,22 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from sqlalchemy import ColumnElement, Select, false, select
+from sqlalchemy import ColumnElement, false, select
+from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox.failures import OVERALL_OUTCOME
 from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
+from restante.models.accounts import Client
+from restante.models.inbox import EventFailure, Inbox, InboxEvent, OrderingKey
+from restante.models.types import AnySelect, not_null
 from restante.quarantine.redrive import DEDUP_HORIZON
-from restante.session import Session
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.numbering import Numbering, count_positions
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key
-from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
-from restante.storage.types import not_null
 
 MAX_JOB_EVENTS = 50_000
 """The maximum number of events in one job. A larger selection is marked as `capped`."""
@@ -43,18 +42,23 @@ _IS_REMOVED = "belongs to an agent that was removed. Discard the event instead."
 _IS_ASSIGNED = (
     "belongs to an assignment and cannot be amended. Redrive the event or create a new assignment."
 )
-_EVENT = agent_inbox.alias("failed_event")
+_EVENT = InboxEvent.__table__.alias("failed_event")
 EVENT_TYPE, EVENT_SENDER = (
     select(column)
-    .filter_by(event_id=event_failure.c.event_id)
-    .correlate(event_failure)
+    .filter_by(event_id=EventFailure.event_id)
+    .correlate(EventFailure)
     .scalar_subquery()
     for column in _EVENT.c["type", "sender"]
 )
 """The type and the sender of the event, in a query on `event_failure`."""
 _LAST_POSITION = (
-    select(ordering_key.c.ordering_sequence)
-    .where(*(column == agent_inbox.c[column.name] for column in ordering_key.primary_key))
+    select(OrderingKey.ordering_sequence)
+    .where(
+        *(
+            column == InboxEvent.__table__.c[column.name]
+            for column in OrderingKey.__table__.primary_key
+        )
+    )
     .scalar_subquery()
 )
 
@@ -111,7 +115,7 @@ class FailureFilter:
 
     def conditions(self) -> list[ColumnElement[bool]]:
         """Return the filter as SQL conditions on `event_failure`."""
-        column = event_failure.c
+        column = EventFailure
         # These columns are ASCII, and the database rejects comparisons with other text.
         if not f"{self.failure_signature}{self.quarantine_reason}".isascii():
             return [false()]
@@ -180,7 +184,7 @@ def select_by_filter(
     """
     query = _select_quarantined(tenant_id).where(*filters.conditions())
     if to_run:
-        query = query.where(event_failure.c.superseded_by.is_(None))
+        query = query.where(EventFailure.superseded_by.is_(None))
     rows = _load_rows(session, query.limit(MAX_JOB_EVENTS + 1))
     return _build_selection(
         session, rows[:MAX_JOB_EVENTS], to_run=to_run, capped=len(rows) > MAX_JOB_EVENTS
@@ -199,7 +203,7 @@ def select_by_ids(
     unique_ids = sorted({event_id for event_id in ids if event_id is not None})
     rows: list[SelectedEventRow] = []
     for start in range(0, len(unique_ids), CHUNK_SIZE):
-        in_chunk = event_failure.c.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
+        in_chunk = EventFailure.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
         rows += _load_rows(session, _select_quarantined(tenant_id).where(in_chunk))
     problems: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
     for row in rows:
@@ -215,32 +219,37 @@ def select_by_ids(
     return _build_selection(session, rows, to_run=to_run)
 
 
-def _load_rows(session: Session, query: Select[Any]) -> list[SelectedEventRow]:
+def _load_rows(session: Session, query: AnySelect) -> list[SelectedEventRow]:
     # The fields of a named tuple are many times faster to read than those of SQLAlchemy's rows.
     return list(map(SelectedEventRow._make, session.execute(query).all()))
 
 
-def _select_quarantined(tenant_id: bytes) -> Select[Any]:
+def _select_quarantined(tenant_id: bytes) -> AnySelect:
     return (
         select(
-            event_failure.c.event_id,
-            *agent_inbox.c["recipient_id", "project_id", "sequence_number"],
-            *agent_inbox.c["key_hash", "ordering_sequence", "claim_only"],
-            event_failure.c.superseded_by,
+            EventFailure.event_id,
+            InboxEvent.recipient_id,
+            InboxEvent.project_id,
+            InboxEvent.sequence_number,
+            InboxEvent.key_hash,
+            InboxEvent.ordering_sequence,
+            InboxEvent.claim_only,
+            EventFailure.superseded_by,
             OVERALL_OUTCOME,
-            *inbox.c["head", "skips"],
-            principal.c.status.label("agent_status"),
+            Inbox.head,
+            Inbox.skips,
+            Client.status.label("agent_status"),
             _LAST_POSITION,
         )
-        .join(agent_inbox, agent_inbox.c.event_id == event_failure.c.event_id)
-        .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
-        .join(principal, principal.c.principal_id == agent_inbox.c.recipient_id)
+        .join(InboxEvent, InboxEvent.event_id == EventFailure.event_id)
+        .join(Inbox, Inbox.recipient_id == InboxEvent.recipient_id)
+        .join(Client, Client.principal_id == InboxEvent.recipient_id)
         .where(
-            event_failure.c.tenant_id == tenant_id,
-            event_failure.c.quarantined_at.is_not(None),
-            agent_inbox.c.state == State.QUARANTINED,
+            EventFailure.tenant_id == tenant_id,
+            EventFailure.quarantined_at.is_not(None),
+            InboxEvent.state == State.QUARANTINED,
         )
-        .order_by(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number)
+        .order_by(InboxEvent.recipient_id, InboxEvent.sequence_number)
     )
 
 
@@ -295,5 +304,5 @@ def was_quarantined_by(session: Session, moment: datetime) -> ColumnElement[bool
 
     A time in the future comes from a clock that was ahead, and not from a new failure.
     """
-    at = event_failure.c.quarantined_at
+    at = EventFailure.quarantined_at
     return (at <= moment) | (at > database_now(session) + CLOCK_TOLERANCE)

@@ -8,32 +8,33 @@ from datetime import datetime
 from operator import itemgetter
 from typing import Any
 
-from sqlalchemy import ColumnElement, Select, func, select
+from sqlalchemy import ColumnElement, func, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import lookup_client
 from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import indexes
 from restante.inbox.envelope import has_field
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
+from restante.models.accounts import Client
+from restante.models.inbox import (
+    EventContent,
+    Inbox,
+    InboxEvent,
+    LeaseEntry,
+    QueueEntry,
+    ScheduledEvent,
+)
+from restante.models.sources import Source
+from restante.models.types import AnySelect
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    event_content,
-    inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
-)
-from restante.storage.tables.sources import source
 
 _PUBLIC_ID = re.compile(r"[a-z]{3}_[0-9a-f]{32}")
 
@@ -111,14 +112,12 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
             "/filter", "must have at least one of recipient, producer, project and type"
         )
     scheduled = (
-        select(*scheduled_event.c["due_at", "event_id", "recipient_id"])
-        .join(inbox, inbox.c.recipient_id == scheduled_event.c.recipient_id)
-        .where(scheduled_event.c.due_at.is_not(None))
+        select(ScheduledEvent.due_at, ScheduledEvent.event_id, ScheduledEvent.recipient_id)
+        .join(Inbox, Inbox.recipient_id == ScheduledEvent.recipient_id)
+        .where(ScheduledEvent.due_at.is_not(None))
     )
 
-    def find(
-        query: Select[Any], table: Any, project_id: Any, envelope: Any, limit: int
-    ) -> list[Any]:
+    def find(query: AnySelect, table: Any, project_id: Any, envelope: Any, limit: int) -> list[Any]:
         conditions = _build_conditions(session, tenant_id, filters, project_id, envelope)
         if filters.event_ids:
             conditions.append(table.c.event_id.in_(filters.event_ids))
@@ -131,51 +130,53 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
     limit, found = MAX_JOB_EVENTS + 1, []
     if filters.status is not Status.PENDING:
-        columns = scheduled_event.c
-        found = find(scheduled, scheduled_event, columns.project_id, columns.envelope, limit)
+        columns = ScheduledEvent
+        found = find(
+            scheduled, ScheduledEvent.__table__, columns.project_id, columns.envelope, limit
+        )
         found.sort(key=itemgetter(0))
     if filters.status is not Status.SCHEDULED:
-        envelope, now, rest = event_content.c.envelope, database_now(session), []
+        envelope, now, rest = EventContent.envelope, database_now(session), []
         for pending, project_id in _select_pending(now, by_id=bool(filters.event_ids)):
             query = pending.join_from(
-                agent_inbox, event_content, indexes.is_event_of(event_content)
+                InboxEvent, EventContent, indexes.is_event_of(EventContent.__table__)
             )
             query = query.prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            rest += find(query, agent_inbox, project_id, envelope, limit - len(found))
+            rest += find(query, InboxEvent.__table__, project_id, envelope, limit - len(found))
         found += sorted(rest, key=itemgetter(0), reverse=True)
     recipients = {event_id: recipient_id for _, event_id, recipient_id in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
     return TriageSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
 
 
-def _select_pending(now: datetime, *, by_id: bool) -> list[tuple[Select[Any], Any]]:
+def _select_pending(now: datetime, *, by_id: bool) -> list[tuple[AnySelect, Any]]:
     """Return the queries for pending events, each with its column for the project.
 
     An event whose lease has run out is pending, even if its timer has not run yet.
     """
-    event = agent_inbox.c
+    event = InboxEvent
     columns = (event.sequence_number, event.event_id, event.recipient_id)
     if by_id:
-        named = select_by_event_id(*columns).join(inbox, inbox.c.recipient_id == event.recipient_id)
+        named = select_by_event_id(*columns).join(Inbox, Inbox.recipient_id == event.recipient_id)
         is_pending = event.state.in_([state.value for state in PENDING_STATES])
         return [(named.where(is_pending | (event.claim_expires_at <= now)), event.project_id)]
     queued = indexes.select_in_states(*PENDING_STATES).with_only_columns(*columns)
-    is_over = (lease_entry.c.recipient_id == inbox.c.recipient_id) & (lease_entry.c.due_at <= now)
-    lapsed = select(*columns).join_from(inbox, lease_entry, is_over)
+    is_over = (LeaseEntry.recipient_id == Inbox.recipient_id) & (LeaseEntry.due_at <= now)
+    lapsed = select(*columns).join_from(Inbox, LeaseEntry, is_over)
     # In this order, an event whose timer runs meanwhile is not missed.
     return [
-        (query.join(agent_inbox, indexes.is_event_of(entries)), entries.c.project_id)
-        for query, entries in ((lapsed, lease_entry), (queued, queue_entry))
+        (query.join(InboxEvent, indexes.is_event_of(entries)), entries.c.project_id)
+        for query, entries in ((lapsed, LeaseEntry.__table__), (queued, QueueEntry.__table__))
     ]
 
 
 def _build_conditions(
     session: Session, tenant_id: bytes, filters: WaitingFilter, project_id: Any, envelope: Any
 ) -> list[ColumnElement[bool]]:
-    conditions = [inbox.c.tenant_id == tenant_id]
+    conditions = [Inbox.tenant_id == tenant_id]
     if filters.recipient:
         recipient_id = resolve_agent_id(session, tenant_id, filters.recipient)
-        conditions.append(inbox.c.recipient_id == recipient_id)
+        conditions.append(Inbox.recipient_id == recipient_id)
     if filters.project:
         project = load_projects(session, tenant_id).get(filters.project)
         wanted = derive_unknown_id(filters.project) if project is None else project.id
@@ -206,10 +207,10 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
         encode_id(prefix, row_id)
         for prefix, query in (
             *(
-                (kind.prefix, select(principal.c.principal_id).filter_by(kind=kind.value))
+                (kind.prefix, select(Client.principal_id).filter_by(kind=kind.value))
                 for kind in CLIENT_KINDS
             ),
-            (Prefix.SOURCE, select(source.c.source_id)),
+            (Prefix.SOURCE, select(Source.source_id)),
         )
         for row_id in session.scalars(query.filter_by(tenant_id=tenant_id, name=address))
     ]

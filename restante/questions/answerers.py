@@ -11,8 +11,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sqlalchemy import delete, func, select, update
+from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts import operators
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, lock_live_client
@@ -22,13 +24,12 @@ from restante.audit.entries import MAX_REASON_CHARACTERS, Action
 from restante.errors import ValidationFailed
 from restante.inbox import indexes
 from restante.inbox.leasing.settle import Release, settle_many
+from restante.models.inbox import InboxEvent, LeaseEntry
+from restante.models.members import Member
+from restante.models.questions import Answerer
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.session import Session
-from restante.storage.tables.accounts import operator, principal
-from restante.storage.tables.inbox import agent_inbox, lease_entry
-from restante.storage.tables.questions import answerer
 
 MAX_ANSWERERS = 100
 """The number of operators who can answer one inbox."""
@@ -44,7 +45,7 @@ def list_answerers(session: Session, agent: Client) -> list[str]:
 
 def is_answerer(session: Session, operator_id: bytes, agent_id: bytes | None) -> bool:
     """Return whether an operator answers an agent's inbox."""
-    query = select(answerer).filter_by(agent_id=agent_id, operator_id=operator_id)
+    query = select(Answerer.__table__).filter_by(agent_id=agent_id, operator_id=operator_id)
     return session.execute(query).first() is not None
 
 
@@ -85,11 +86,13 @@ def set_answerers(
     if not added and not removed:
         return agent
     for email in removed:
-        session.execute(delete(answerer).filter_by(agent_id=agent.id, operator_id=before[email].id))
+        session.execute(delete(Answerer).filter_by(agent_id=agent.id, operator_id=before[email].id))
     for email in added:
-        session.insert(answerer, agent_id=agent.id, operator_id=after[email].id)
+        session.execute(insert(Answerer).values(agent_id=agent.id, operator_id=after[email].id))
     session.execute(
-        update(principal).filter_by(principal_id=agent.id).values(answered_by_people=bool(after))
+        update(models.accounts.Client)
+        .filter_by(principal_id=agent.id)
+        .values(answered_by_people=bool(after))
     )
     if not before:
         _release_leases(session, build_consumer(session, admin.tenant_id, agent))
@@ -118,8 +121,8 @@ def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Princip
 def _load_answerers(session: Session, agent_id: bytes) -> dict[str, operators.Operator]:
     rows = session.execute(
         operators.select_operators()
-        .join(answerer, answerer.c.operator_id == operator.c.operator_id)
-        .where(answerer.c.agent_id == agent_id)
+        .join(Answerer, Answerer.operator_id == Member.operator_id)
+        .where(Answerer.agent_id == agent_id)
     )
     return {row.email: operators.OPERATORS.build(row) for row in rows}
 
@@ -163,9 +166,11 @@ def _explain_refusal(session: Session, member: operators.Operator) -> str | None
         return f"{member.email} is disabled. Enable this member first"
     count = session.execute(
         select(func.count())
-        .select_from(answerer)
-        .join(principal, principal.c.principal_id == answerer.c.agent_id)
-        .where(answerer.c.operator_id == member.id, principal.c.status != ClientStatus.REMOVED)
+        .select_from(Answerer)
+        .join(models.accounts.Client, models.accounts.Client.principal_id == Answerer.agent_id)
+        .where(
+            Answerer.operator_id == member.id, models.accounts.Client.status != ClientStatus.REMOVED
+        )
     )
     if count.scalar_one() >= MAX_INBOXES:
         return (
@@ -178,8 +183,8 @@ def _explain_refusal(session: Session, member: operators.Operator) -> str | None
 def _release_leases(session: Session, consumer: Principal) -> None:
     held = session.execute(
         indexes.select_events(
-            lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
-        ).where(lease_entry.c.recipient_id == consumer.id)
+            LeaseEntry.__table__, InboxEvent.event_id, InboxEvent.claim_generation
+        ).where(LeaseEntry.recipient_id == consumer.id)
     )
     releases = [Release(row.event_id, row.claim_generation) for row in held]
     for start in range(0, len(releases), _RELEASE_BATCH_SIZE):

@@ -14,7 +14,8 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.accounts.operators import Operator
@@ -23,6 +24,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
+from restante.ids import Prefix, PublicIdProperty, encode_id
 from restante.inbox import locks, rows, timeline, timers, transitions
 from restante.inbox.answers import build_answered_by
 from restante.inbox.json_text import MAX_DEPTH, find_end
@@ -33,6 +35,8 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
+from restante.models.questions import Answer
+from restante.models.types import not_null
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import (
@@ -42,11 +46,7 @@ from restante.questions.payload import (
     encode_string,
     parse_question,
 )
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id
-from restante.storage.tables.questions import answer
-from restante.storage.types import not_null
 
 _LEASE = timedelta(minutes=5)
 """The lease of an answer's claim. It never outlives the transaction."""
@@ -192,7 +192,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
 
 def load_answer(session: Session, event_id: bytes) -> RecordedAnswer | None:
     """Return the answer to an event, or None if no person gave one."""
-    row = session.execute(select(answer).filter_by(event_id=event_id)).first()
+    row = session.execute(select(Answer.__table__).filter_by(event_id=event_id)).first()
     return None if row is None else RecordedAnswer(*row)
 
 
@@ -217,7 +217,7 @@ def answer_question(
         or row.state != State.CLAIMABLE
         or _get_state(row, agent, now) is not QuestionState.OPEN
     ):
-        repeated = select(answer.c.event_id).filter_by(
+        repeated = select(Answer.event_id).filter_by(
             event_id=event.event_id, operator_id=person.id, reply_hash=reply.fingerprint
         )
         if session.execute(repeated).first() is None:
@@ -234,16 +234,17 @@ def answer_question(
     generation = row.claim_generation + 1
     ack = Ack(row.event_id, generation, result, build_answered_by(person.id, person.email))
     settle_one(session, build_consumer(session, tenant_id, agent), ack)
-    session.insert(
-        answer,
-        event_id=row.event_id,
-        recipient_id=agent.id,
-        operator_id=person.id,
-        email=person.email,
-        decision=reply.decision.value,
-        summary=content.summary,
-        answered_at=now,
-        reply_hash=reply.fingerprint,
+    session.execute(
+        insert(Answer).values(
+            event_id=row.event_id,
+            recipient_id=agent.id,
+            operator_id=person.id,
+            email=person.email,
+            decision=reply.decision.value,
+            summary=content.summary,
+            answered_at=now,
+            reply_hash=reply.fingerprint,
+        )
     )
     target = encode_id(Prefix.EVENT, row.event_id)
     record(session, tenant_id, audit, Action.QUESTION_ANSWER, target, reason=reply.decision)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import count
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.agents import add_agent
 from restante.accounts.caps import lock_tenant_row
@@ -15,12 +16,11 @@ from restante.accounts.operators import Administrator, Operator, get_operator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import AuditContext
 from restante.errors import ValidationFailed
+from restante.models.auth import Login
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction
 from restante.questions.answerers import check_emails, is_answerer, set_answerers
-from restante.session import Session
-from restante.storage.tables.auth import refresh_family
 
 _DESCRIPTION = "Questions for a member, from the agents whose logins that member approved."
 _REMEDY = "Run `restante-agent login` to ask the member who approves that login."
@@ -99,7 +99,7 @@ def prepare_default_inbox(
 
 
 def _find_approver(session: Session, credential_id: bytes) -> Operator:
-    query = select(refresh_family.c.approved_by).filter_by(family_id=credential_id)
+    query = select(Login.approved_by).filter_by(family_id=credential_id)
     if (member_id := session.scalar(query)) is None:
         raise NoDefaultInbox(
             f"This client uses a secret or a key, not a login that a member approved. {_REMEDY}"

@@ -10,29 +10,30 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import Select, and_, func, or_, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import indexes, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.lifecycle import State, effective_state
+from restante.models.accounts import Project
+from restante.models.audit import AuditEntry
+from restante.models.inbox import Inbox, InboxEvent, QueueEntry
+from restante.models.questions import Answer, Answerer
+from restante.models.types import not_null
 from restante.questions.answering import RecordedAnswer
 from restante.questions.payload import QuestionContent, parse_question
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import count_rows
-from restante.storage.tables.accounts import principal, project
-from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.inbox import agent_inbox, inbox, queue_entry
-from restante.storage.tables.questions import answer, answerer
-from restante.storage.types import not_null
 
 COUNT_CAP = 99
 """Open questions are counted up to this number."""
@@ -119,8 +120,10 @@ def list_inboxes(session: Session, person: Operator) -> list[Client]:
     """Return the inboxes that an operator answers, by name. Removed agents are left out."""
     found = session.execute(
         select_clients()
-        .join(answerer, answerer.c.agent_id == principal.c.principal_id)
-        .where(answerer.c.operator_id == person.id, principal.c.status != ClientStatus.REMOVED)
+        .join(Answerer, Answerer.agent_id == models.accounts.Client.principal_id)
+        .where(
+            Answerer.operator_id == person.id, models.accounts.Client.status != ClientStatus.REMOVED
+        )
     )
     return sorted(map(CLIENTS.build, found), key=lambda agent: agent.name)
 
@@ -134,14 +137,16 @@ def list_deadlines(
     session: Session, person: Operator, now: datetime, *, limit: int
 ) -> list[QuestionDeadline]:
     """Return up to `limit` of an operator's open questions, with one query that takes no locks."""
-    query = _select_open(person, now).add_columns(agent_inbox.c.expires_at, principal.c.name)
+    query = _select_open(person, now).add_columns(
+        InboxEvent.expires_at, models.accounts.Client.name
+    )
     return [QuestionDeadline(*row) for row in session.execute(query.limit(limit))]
 
 
 def sum_inbox_heads(session: Session, person: Operator) -> int:
     """Return a number that grows whenever an event arrives in an inbox that an operator answers."""
-    heads = select(inbox.c.head).join(answerer, answerer.c.agent_id == inbox.c.recipient_id)
-    return sum(session.scalars(heads.where(answerer.c.operator_id == person.id)))
+    heads = select(Inbox.head).join(Answerer, Answerer.agent_id == Inbox.recipient_id)
+    return sum(session.scalars(heads.where(Answerer.operator_id == person.id)))
 
 
 def find_queue(
@@ -155,7 +160,7 @@ def find_queue(
     return sorted(
         QueuedQuestion(*row)
         for agent in inboxes
-        for row in session.execute(query.where(answerer.c.agent_id == agent.id))
+        for row in session.execute(query.where(Answerer.agent_id == agent.id))
     )
 
 
@@ -194,13 +199,13 @@ def list_answered(
 ) -> pagination.Page[RecordedAnswer]:
     """Return a page of everyone's answers in these inboxes, newest first. See `list_open`."""
     key = ("answers", person.public_id)
-    query = select(answer).order_by(answer.c.answered_at.desc(), answer.c.event_id.desc())
+    query = select(Answer.__table__).order_by(Answer.answered_at.desc(), Answer.event_id.desc())
     if (before := _decode_position(session, key, token)) is not None:
         at, event_id = before
         query = query.where(
-            answer.c.answered_at <= at, or_(answer.c.answered_at < at, answer.c.event_id < event_id)
+            Answer.answered_at <= at, or_(Answer.answered_at < at, Answer.event_id < event_id)
         )
-    query = query.where(answer.c.recipient_id.in_([agent.id for agent in inboxes]))
+    query = query.where(Answer.recipient_id.in_([agent.id for agent in inboxes]))
     found = [RecordedAnswer(*row) for row in session.execute(query.limit(limit + 1))]
     return pagination.paginate(
         session, key, found, limit, lambda item: [item.answered_at, item.event_id]
@@ -228,15 +233,15 @@ def audit_reads(
     if once and targets:
         targets -= set(
             session.scalars(
-                select(audit_entry.c.target)
-                .with_hint(audit_entry, _TARGET_INDEX_HINT, "mysql")
+                select(AuditEntry.target)
+                .with_hint(AuditEntry, _TARGET_INDEX_HINT, "mysql")
                 .where(
-                    audit_entry.c.chain_id == tenant_id,
-                    audit_entry.c.target.in_(sorted(targets)),
+                    AuditEntry.chain_id == tenant_id,
+                    AuditEntry.target.in_(sorted(targets)),
                     # RTRIM changes no value. It keeps SQLite from scanning by action or by actor.
-                    func.rtrim(audit_entry.c.action) == Action.PAYLOAD_READ.value,
-                    func.rtrim(audit_entry.c.actor_id) == person.public_id,
-                    audit_entry.c.reason == reason,
+                    func.rtrim(AuditEntry.action) == Action.PAYLOAD_READ.value,
+                    func.rtrim(AuditEntry.actor_id) == person.public_id,
+                    AuditEntry.reason == reason,
                 )
             )
         )
@@ -250,25 +255,25 @@ _TARGET_INDEX_HINT = "FORCE INDEX (ix_restante_audit_entry_chain_id_target_numbe
 def _select_open(person: Operator, now: datetime) -> Select[datetime, bytes]:
     """Select the fields of a `QueuedQuestion`. Each inbox and project is one range of the queue."""
     in_queue = and_(
-        queue_entry.c.recipient_id == answerer.c.agent_id,
-        queue_entry.c.project_id == project.c.project_id,
-        queue_entry.c.state == State.CLAIMABLE.value,
+        QueueEntry.recipient_id == Answerer.agent_id,
+        QueueEntry.project_id == Project.project_id,
+        QueueEntry.state == State.CLAIMABLE.value,
     )
     return (
-        select(agent_inbox.c.available_at, agent_inbox.c.event_id)
+        select(InboxEvent.available_at, InboxEvent.event_id)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
-        .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
-        .select_from(answerer)
-        .join(principal, principal.c.principal_id == answerer.c.agent_id)
-        .join(project, project.c.tenant_id == principal.c.tenant_id)
-        .join(queue_entry, in_queue)
-        .join(agent_inbox, indexes.is_event_of(queue_entry))
+        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+        .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
+        .select_from(Answerer)
+        .join(models.accounts.Client, models.accounts.Client.principal_id == Answerer.agent_id)
+        .join(Project, Project.tenant_id == models.accounts.Client.tenant_id)
+        .join(QueueEntry, in_queue)
+        .join(InboxEvent, indexes.is_event_of(QueueEntry.__table__))
         .where(
-            answerer.c.operator_id == person.id,
-            principal.c.status == ClientStatus.ACTIVE.value,
-            ~principal.c.paused,
-            or_(agent_inbox.c.expires_at.is_(None), agent_inbox.c.expires_at > now),
+            Answerer.operator_id == person.id,
+            models.accounts.Client.status == ClientStatus.ACTIVE.value,
+            ~models.accounts.Client.paused,
+            or_(InboxEvent.expires_at.is_(None), InboxEvent.expires_at > now),
         )
     )
 

@@ -13,7 +13,9 @@ from functools import partial
 from itertools import islice
 
 from sqlalchemy import bindparam, func, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -25,6 +27,9 @@ from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.stuck_events import StuckEvent, list_stuck_events
 from restante.lifecycle import ClaimEnd, Status
+from restante.models.inbox import EventFailure, InboxEvent, InboxOutage, LeaseEntry, TimerEntry
+from restante.models.stats import Sample
+from restante.models.types import not_null
 from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageJob
@@ -36,15 +41,9 @@ from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.waits import Wait, WaitReason, list_waits
 from restante.schedules.manage import Schedule, list_self_paused
-from restante.session import Session
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, inbox_outage, lease_entry, timer_entry
-from restante.storage.tables.quarantine import event_failure
-from restante.storage.tables.stats import sample
-from restante.storage.types import not_null
 from restante.webhooks import callbacks
 from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
 
@@ -65,8 +64,11 @@ def _list_nearly_full(
 ) -> list[NearlyFullInbox]:
     """Return up to 20 inboxes that are at least 80% full, fullest first."""
     default_limit = context(session).limits.max_pending
-    lower_limits = select(principal.c.principal_id, principal.c.max_pending).where(
-        principal.c.tenant_id == tenant_id, principal.c.max_pending < default_limit
+    lower_limits = select(
+        models.accounts.Client.principal_id, models.accounts.Client.max_pending
+    ).where(
+        models.accounts.Client.tenant_id == tenant_id,
+        models.accounts.Client.max_pending < default_limit,
     )
     limits = {row.principal_id: row.max_pending for row in session.execute(lower_limits)}
     found: list[NearlyFullInbox] = []
@@ -131,35 +133,33 @@ def list_stalled_events(
 
 # Leases that have expired, but that neither maintenance nor a request has processed yet.
 _EXPIRED_LEASES = (
-    select(lease_entry.c.due_at.label("ended_at"))
+    select(LeaseEntry.due_at.label("ended_at"))
     .where(
-        lease_entry.c.recipient_id == bindparam("recipient"),
-        lease_entry.c.due_at <= bindparam("before"),
+        LeaseEntry.recipient_id == bindparam("recipient"),
+        LeaseEntry.due_at <= bindparam("before"),
     )
-    .order_by(lease_entry.c.due_at)
+    .order_by(LeaseEntry.due_at)
     .limit(SCAN_LIMIT)
 )
 _HAS_FAILED = (
-    select(event_failure.c.event_id)
-    .with_hint(event_failure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
+    select(EventFailure.event_id)
+    .with_hint(EventFailure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
     .where(
-        event_failure.c.tenant_id == bindparam("tenant"),
-        event_failure.c.recipient_id == bindparam("recipient"),
-        event_failure.c.quarantined_at.is_(None),
+        EventFailure.tenant_id == bindparam("tenant"),
+        EventFailure.recipient_id == bindparam("recipient"),
+        EventFailure.quarantined_at.is_(None),
     )
     .limit(1)
 )
 _HEADS = (
-    select_claimable(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
-    .limit(SCAN_LIMIT)
-    .subquery()
+    select_claimable(InboxEvent.event_id, InboxEvent.claim_ended_by).limit(SCAN_LIMIT).subquery()
 )
 _REQUEUED_AFTER_EXPIRY = (
-    select(event_failure.c.failed_at)
-    .join_from(_HEADS, event_failure, event_failure.c.event_id == _HEADS.c.event_id)
+    select(EventFailure.failed_at)
+    .join_from(_HEADS, EventFailure, EventFailure.event_id == _HEADS.c.event_id)
     .where(
         _HEADS.c.claim_ended_by == ClaimEnd.LEASE_EXPIRED.value,
-        event_failure.c.failed_at <= bindparam("before"),
+        EventFailure.failed_at <= bindparam("before"),
     )
 )
 
@@ -333,13 +333,13 @@ def _list_long_outages(
     session: Session, tenant_id: bytes, now: datetime
 ) -> list[inbox_reports.InboxOverview]:
     query = (
-        select(inbox_outage.c.recipient_id)
+        select(InboxOutage.recipient_id)
         .where(
-            inbox_outage.c.tenant_id == tenant_id,
-            inbox_outage.c.started_at <= now - LONG_OUTAGE,
-            inbox_outage.c.reported_at > now - MAX_REPORT_GAP,
+            InboxOutage.tenant_id == tenant_id,
+            InboxOutage.started_at <= now - LONG_OUTAGE,
+            InboxOutage.reported_at > now - MAX_REPORT_GAP,
         )
-        .order_by(inbox_outage.c.started_at)
+        .order_by(InboxOutage.started_at)
         .limit(SCAN_LIMIT)  # Some of these inboxes may be empty or paused by now.
     )
     overviews = _iter_overviews(session, tenant_id, session.scalars(query).all(), now)
@@ -350,10 +350,10 @@ def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> da
     """Return when the inbox's first pending event expires, if that is within EXPIRY_WARNING."""
     until = now + EXPIRY_WARNING
     timers = (
-        select_events(timer_entry, agent_inbox.c.expires_at)
-        .where(timer_entry.c.recipient_id == recipient_id, timer_entry.c.due_at <= until)
-        .where(timer_entry.c.due_at > AT_ONCE)
-        .order_by(timer_entry.c.due_at)
+        select_events(TimerEntry.__table__, InboxEvent.expires_at)
+        .where(TimerEntry.recipient_id == recipient_id, TimerEntry.due_at <= until)
+        .where(TimerEntry.due_at > AT_ONCE)
+        .order_by(TimerEntry.due_at)
         .limit(SCAN_LIMIT)
     )
     expiries = session.scalars(timers)
@@ -376,13 +376,13 @@ def find_growing_inboxes(
     deepest 15 minutes ago have a baseline sample, so others are never included.
     """
     baseline_time = database_now(session) - GROWTH_PERIOD
-    sampled_at = select(func.max(sample.c.sampled_at)).where(
-        sample.c.sampled_at <= baseline_time,
-        sample.c.sampled_at > baseline_time - BASELINE_TOLERANCE,
-        sample.c.scope == GLOBAL_SCOPE,
-        sample.c.measure == Measure.PENDING,
+    sampled_at = select(func.max(Sample.sampled_at)).where(
+        Sample.sampled_at <= baseline_time,
+        Sample.sampled_at > baseline_time - BASELINE_TOLERANCE,
+        Sample.scope == GLOBAL_SCOPE,
+        Sample.measure == Measure.PENDING,
     )
-    depths = select(sample.c.scope, sample.c.amount).filter_by(measure=Measure.PENDING)
+    depths = select(Sample.scope, Sample.amount).filter_by(measure=Measure.PENDING)
     rows = session.execute(depths.filter_by(sampled_at=session.scalar(sampled_at)))
     baselines: Mapping[str, float] = {row.scope: row.amount for row in rows}
     growth = {}

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from restante.ids import Prefix, encode_id
 from restante.reporting.alerts import Alerts
 from restante.reporting.urgency import Urgency
-from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.callbacks import Callback
 
 ProblemIds = tuple[str, str | None]

@@ -6,19 +6,19 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
+from restante.models.inbox import EventFailure
 from restante.quarantine.jobs import TriageJob
 from restante.quarantine.runner import CANARY_TIMEOUT
 from restante.reporting.inboxes import InboxOverview, read_inbox
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.quarantine import event_failure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,8 +47,8 @@ def load_canary(session: Session, administrator: Administrator, job: TriageJob) 
     except NotFound:
         return None
     state = effective_state(event.row, database_now(session))
-    error = select(event_failure.c.message).where(
-        event_failure.c.event_id == event.event_id, event_failure.c.failed_at > job.canary_sent_at
+    error = select(EventFailure.message).where(
+        EventFailure.event_id == event.event_id, EventFailure.failed_at > job.canary_sent_at
     )
     return Canary(
         status=STATUS_BY_STATE[state],

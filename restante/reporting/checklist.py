@@ -10,17 +10,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, list_clients
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.lifecycle import State
+from restante.models.accounts import Tenant
+from restante.models.inbox import Inbox, InboxEvent
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.numbering import Numbering
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.inbox import agent_inbox, inbox
 
 MAX_AGENTS = 20
 MAX_EVENTS_PER_INBOX = 100
@@ -44,18 +44,18 @@ def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
     """Return the tenant's progress, or None if it is set up or has dismissed the checklist."""
     admin.require(Permission.EVENTS_READ)
     tenant_id = admin.tenant_id
-    dismissed = select(tenant.c.checklist_dismissed_at).where(tenant.c.tenant_id == tenant_id)
+    dismissed = select(Tenant.checklist_dismissed_at).where(Tenant.tenant_id == tenant_id)
     if session.scalar(dismissed) is not None:
         return None
     inboxes = session.execute(
-        select(inbox.c.recipient_id, inbox.c.head, inbox.c.skips)
+        select(Inbox.recipient_id, Inbox.head, Inbox.skips)
         .filter_by(tenant_id=tenant_id)
         .limit(MAX_AGENTS + 1)
     ).all()
     received = {row.recipient_id: Numbering(row.head, row.skips).count() for row in inboxes}
     if len(inboxes) > MAX_AGENTS or max(received.values(), default=0) > MAX_EVENTS_PER_INBOX:
         return None
-    events = select(agent_inbox.c.state).where(agent_inbox.c.recipient_id.in_(list(received)))
+    events = select(InboxEvent.state).where(InboxEvent.recipient_id.in_(list(received)))
     states = session.scalars(events).all()
     if State.COMPLETED in states or len(states) < sum(received.values()):
         return None

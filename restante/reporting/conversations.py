@@ -14,27 +14,27 @@ from typing import Any
 
 import orjson
 from sqlalchemy import func, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import failures, rows
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import Status
+from restante.models.inbox import EventCorrelation
 from restante.permissions.roles import Permission
 from restante.reporting import event_detail
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.inbox import event_correlation
 
 COUNT_CAP = 500
 ACCESS_MINUTES = 60
 """How long one audit entry covers a conversation. An entry for each poll would flood the log."""
-_EVENT_ID = event_correlation.c.event_id
+_EVENT_ID = EventCorrelation.event_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,8 +209,8 @@ class ConversationIds:
     def __init__(self, session: Session, administrator: Administrator, correlation_id: str) -> None:
         self._connection, tenant_id = session.connection(), administrator.tenant_id
         self._indexed = select(_EVENT_ID).where(
-            event_correlation.c.tenant_id == tenant_id,
-            event_correlation.c.correlation_hash == hash_key(correlation_id),
+            EventCorrelation.tenant_id == tenant_id,
+            EventCorrelation.correlation_hash == hash_key(correlation_id),
         )
         self._named: list[bytes] = []
         if (named_id := decode_id(Prefix.EVENT, correlation_id)) is not None:

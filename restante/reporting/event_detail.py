@@ -14,22 +14,22 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import failures, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
+from restante.models.inbox import EventFailure
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.quarantine import event_failure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,7 +108,7 @@ def inspect_event(
     if referring and load_redacted_paths(session, administrator):
         for entry in referring:
             entry["reference"] = "[redacted]"
-    outcome = select(failures.OVERALL_OUTCOME).where(event_failure.c.event_id == found.event_id)
+    outcome = select(failures.OVERALL_OUTCOME).where(EventFailure.event_id == found.event_id)
     return EventDetail(
         **asdict(summary),
         envelope=envelope,
@@ -219,7 +219,7 @@ def load_provider_message(
     session: Session, administrator: Administrator, event_id: bytes
 ) -> str | None:
     """Return the line that a failed harness has sent as its trace, unless redaction applies."""
-    query = select(event_failure.c.trace).filter_by(event_id=event_id)
+    query = select(EventFailure.trace).filter_by(event_id=event_id)
     text = session.scalar(query) or ""
     return None if "\n" in text or load_redacted_paths(session, administrator) else text
 
@@ -255,7 +255,7 @@ def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
 
 
 def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
-    query = select(event_failure.c.trace).filter_by(event_id=found.event_id)
+    query = select(EventFailure.trace).filter_by(event_id=found.event_id)
     return session.scalar(query)
 
 

@@ -12,8 +12,7 @@ from restante.inbox.envelope import has_field
 from restante.inbox.indexes import is_event_of
 from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
-from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
-from restante.storage.tables.quarantine import event_failure
+from restante.models.inbox import EventContent, EventFailure, InboxEvent, ScheduledEvent
 
 
 class EventKey(NamedTuple):
@@ -50,7 +49,7 @@ class EventFilter:
     @property
     def table(self) -> Table:
         """The table that holds the matching events."""
-        return scheduled_event if self.status is Status.SCHEDULED else agent_inbox
+        return ScheduledEvent.__table__ if self.status is Status.SCHEDULED else InboxEvent.__table__
 
     def conditions(self, now: datetime) -> list[ColumnElement[bool]]:
         """Return the conditions on `table`, except for the inbox and the time range."""
@@ -62,32 +61,32 @@ class EventFilter:
             (table.c.key_hash, self.ordering_key and hash_key(self.ordering_key)),
         )
         conditions = [column == value for column, value in equal if value]
-        if self.status is not None and table is agent_inbox:
+        if self.status is not None and table is InboxEvent.__table__:
             states = [s.value for s, status in STATUS_BY_STATE.items() if status is self.status]
             conditions.append(_effective_state(now).in_(states))
         if self.cause is not None:
-            signature = select(event_failure.c.failure_signature).where(
-                event_failure.c.event_id == table.c.event_id,
-                event_failure.c.quarantined_at.is_not(None),
+            signature = select(EventFailure.failure_signature).where(
+                EventFailure.event_id == table.c.event_id,
+                EventFailure.quarantined_at.is_not(None),
             )
             conditions.append(signature.correlate(table).scalar_subquery() == self.cause)
         if self.correlation_id:
-            envelope = _ENVELOPE if table is agent_inbox else table.c.envelope
+            envelope = _ENVELOPE if table is InboxEvent.__table__ else table.c.envelope
             conditions.append(has_field(envelope, "correlation_id", self.correlation_id))
         return conditions
 
 
 _ENVELOPE = (
-    select(event_content.c.envelope)
-    .where(is_event_of(event_content))
-    .correlate(agent_inbox)
+    select(EventContent.envelope)
+    .where(is_event_of(EventContent.__table__))
+    .correlate(InboxEvent)
     .scalar_subquery()
 )
 
 
 def _effective_state(now: datetime) -> ColumnElement[int]:
     """Return `lifecycle.effective_state` as SQL, without telling the pending states apart."""
-    event = agent_inbox.c
+    event = InboxEvent
     is_pending = event.state.in_([state.value for state in PENDING_STATES])
     return case(
         (event.claim_expires_at <= now, State.CLAIMABLE.value),

@@ -7,21 +7,20 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import load_redacted_paths
+from restante.ids import Prefix, decode_id
 from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id
 from restante.inbox.runs import EventRun, load_runs
 from restante.inbox.timeline import TimelineKind
 from restante.lifecycle import SUPERSEDED
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.inbox import agent_inbox, event_content
-from restante.storage.tables.quarantine import event_history
+from restante.models.inbox import EventContent, EventHistory, InboxEvent
 
 # `listen --confirm` completes an event with this result if the person declines.
-_DECLINED = join_content(select_by_event_id(agent_inbox.c.event_id)).where(
-    event_content.c.result == b'{"declined":true}'
+_DECLINED = join_content(select_by_event_id(InboxEvent.event_id)).where(
+    EventContent.result == b'{"declined":true}'
 )
 
 
@@ -48,9 +47,9 @@ def load_labels(
             by_id[row.event_id].title = orjson.loads(row.envelope).get("title")
     for run in load_runs(session, ids):
         by_id[run.event_id].run = run
-    for event_id in session.scalars(_DECLINED.where(agent_inbox.c.event_id.in_(ids))):
+    for event_id in session.scalars(_DECLINED.where(InboxEvent.event_id.in_(ids))):
         by_id[event_id].is_declined = True
-    key = event_history.c.event_id
+    key = EventHistory.event_id
     superseded = select(key).filter_by(kind=TimelineKind.CANCELLED, reason=SUPERSEDED)
     for event_id in session.scalars(superseded.where(key.in_(ids))):
         by_id[event_id].is_superseded = True

@@ -7,18 +7,18 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.ids import Prefix, decode_id
 from restante.inbox import rows
+from restante.models.accounts import Client
+from restante.models.inbox import ArchivedEvent, InboxEvent
 from restante.questions.answering import RecordedAnswer, load_answer
 from restante.questions.payload import decode_string, parse_question
 from restante.reporting.conversations import ConversationIds
 from restante.reporting.event_detail import EventDetail, EventSummary, summarize_event
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, archived_event
 
 MAX_QUESTIONS = 20
 _SCAN_LIMIT = 200
@@ -56,12 +56,12 @@ def list_questions(
     ]
     asked_ids = [
         event_id
-        for table in (agent_inbox, archived_event)
+        for table in (InboxEvent.__table__, ArchivedEvent.__table__)
         if sent_ids
         for event_id in session.scalars(
             select(table.c.event_id)
-            .join(principal, principal.c.principal_id == table.c.recipient_id)
-            .where(table.c.event_id.in_(sent_ids), principal.c.answered_by_people)
+            .join(Client, Client.principal_id == table.c.recipient_id)
+            .where(table.c.event_id.in_(sent_ids), Client.answered_by_people)
         )
     ]
     return [_load(session, event_id, now) for event_id in sorted(asked_ids)[-MAX_QUESTIONS:]]

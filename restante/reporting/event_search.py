@@ -10,36 +10,36 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
 
-from sqlalchemy import Select, Subquery, select, union_all
+from sqlalchemy import Subquery, select, union_all
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Administrator
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
+from restante.models.inbox import (
+    EventContent,
+    EventCopy,
+    EventCorrelation,
+    EventFailure,
+    Inbox,
+    LeaseEntry,
+    QueueEntry,
+    ScheduledEvent,
+)
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.inbox_events import InboxEvent, build_event
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    event_content,
-    event_copy,
-    event_correlation,
-    inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
-)
-from restante.storage.tables.quarantine import event_failure
 
 SCAN_LIMIT = 5_000
 """The number of events that one step of a search examines."""
@@ -109,7 +109,11 @@ def find_matches(
     query = select_in_order(tenant_id, filters, after, by_id=candidates is not None)
     conditions = filters.conditions(database_now(session))
     if candidates is not None:
-        index = "uq_restante_agent_inbox_event_id" if table is agent_inbox else "PRIMARY"
+        index = (
+            "uq_restante_agent_inbox_event_id"
+            if table is models.inbox.InboxEvent.__table__
+            else "PRIMARY"
+        )
         query = (
             query.join_from(candidates, table, table.c.event_id == candidates.c.event_id)
             .with_hint(table, f"FORCE INDEX ({index})", "mysql")
@@ -126,7 +130,7 @@ def find_matches(
 
 def select_in_order(
     tenant_id: bytes, filters: EventFilter, after: EventKey | None = None, *, by_id: bool = False
-) -> Select[Any]:
+) -> AnySelect:
     """Select the `EventKey` of each event after `after`, in the filter's inbox and time range.
 
     The query follows an index. Scheduled events come soonest first, and all others newest first.
@@ -134,13 +138,13 @@ def select_in_order(
     """
     table, event = filters.table, filters.table.c
     owner = "tenant_id" if filters.recipient_id is None else "recipient_id"
-    at = event.available_at if table is agent_inbox else event.due_at
+    at = event.available_at if table is models.inbox.InboxEvent.__table__ else event.due_at
     index = f"ix_{table.name}_{owner}_{at.name}_event_id"
-    query: Select[Any] = select(at, event.event_id)
+    query: AnySelect = select(at, event.event_id)
     in_scope = event[owner] == (filters.recipient_id or tenant_id)
     # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
     query = query.where(in_scope.is_(True) if by_id else in_scope)
-    if table is scheduled_event:
+    if table is ScheduledEvent.__table__:
         query = query.where(at.is_not(None)).order_by(at, event.event_id)
         if after is not None:
             is_later = (at > after.available_at) | (event.event_id > after.event_id)
@@ -165,8 +169,8 @@ def select_in_order(
 
 
 def limit_to_step(
-    session: Session, query: Select[Any], filters: EventFilter
-) -> tuple[Select[Any], EventKey | None]:
+    session: Session, query: AnySelect, filters: EventFilter
+) -> tuple[AnySelect, EventKey | None]:
     """Restrict a tenant-wide query of `select_in_order` to its first `SCAN_LIMIT` events.
 
     Returns:
@@ -176,7 +180,7 @@ def limit_to_step(
     if len(edge) < 2:
         return query, None
     (at, event_id), last = query.selected_columns, EventKey(*edge[0])
-    if filters.table is scheduled_event:
+    if filters.table is ScheduledEvent.__table__:
         is_within = (at < last.available_at) | (event_id <= last.event_id)
         return query.where(at <= last.available_at, is_within), last
     is_within = (at > last.available_at) | (event_id >= last.event_id)
@@ -185,28 +189,30 @@ def limit_to_step(
 
 def _find_candidates(session: Session, tenant_id: bytes, filters: EventFilter) -> Subquery | None:
     """Return a query for the IDs that can match, if other tables list at most `SCAN_LIMIT`."""
-    parts: list[Select[Any]]
+    parts: list[AnySelect]
     if filters.correlation_id:
         key = {"tenant_id": tenant_id, "correlation_hash": hash_key(filters.correlation_id)}
-        correlated = select(event_correlation.c.event_id).filter_by(**key)
+        correlated = select(EventCorrelation.event_id).filter_by(**key)
         # A delivery report or a rerouted event repeats the correlation ID of its original.
         family = select(correlated.limit(SCAN_LIMIT + 1).subquery()).cte(recursive=True)
-        copies = select(event_copy.c.event_id).where(event_copy.c.original_id == family.c.event_id)
+        copies = select(EventCopy.event_id).where(EventCopy.original_id == family.c.event_id)
         parts = [select(family.union(copies))]
     elif filters.cause or filters.status is Status.QUARANTINED:
         failures = FailureFilter(failure_signature=filters.cause, recipient_id=filters.recipient_id)
-        parts = [select_failures(tenant_id, failures, event_failure.c.event_id)]
+        parts = [select_failures(tenant_id, failures, EventFailure.event_id)]
     elif filters.status in (Status.PENDING, Status.CLAIMED):
         # An event whose lease has expired is pending, but may still have its lease entry.
-        leases = select(inbox).join(lease_entry, lease_entry.c.recipient_id == inbox.c.recipient_id)
+        leases = select(Inbox.__table__).join(
+            LeaseEntry, LeaseEntry.recipient_id == Inbox.recipient_id
+        )
         states = PENDING_STATES if filters.status is Status.PENDING else ()
-        queues = [(indexes.select_in_states(state), queue_entry) for state in states]
+        queues = [(indexes.select_in_states(state), QueueEntry.__table__) for state in states]
         parts = [
-            query.join(agent_inbox, indexes.is_event_of(entries))
-            .with_only_columns(agent_inbox.c.event_id)
-            .where(inbox.c.tenant_id == tenant_id)
+            query.join(models.inbox.InboxEvent, indexes.is_event_of(entries))
+            .with_only_columns(models.inbox.InboxEvent.event_id)
+            .where(Inbox.tenant_id == tenant_id)
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            for query, entries in ((leases, lease_entry), *queues)
+            for query, entries in ((leases, LeaseEntry.__table__), *queues)
         ]
     else:
         return None
@@ -245,13 +251,16 @@ def load_events(
     """Load the events that `find_matches` has found, leaving out those that have moved since."""
     if not keys:
         return []
-    table, query = agent_inbox, _EVENTS
+    table, query = models.inbox.InboxEvent.__table__, _EVENTS
     if filters.status is Status.SCHEDULED:
-        table, query = scheduled_event, without_columns(select(scheduled_event), CONTENT_COLUMNS)
+        table, query = (
+            ScheduledEvent.__table__,
+            without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS),
+        )
     listed = table.c.event_id.in_([key.event_id for key in keys])
     rows = {row.event_id: row for row in session.execute(query.where(listed))}
     now = database_now(session)
     return [build_event(row, now) for key in keys if (row := rows.get(key.event_id))]
 
 
-_EVENTS = join_content(select_by_event_id(agent_inbox, event_content.c.envelope))
+_EVENTS = join_content(select_by_event_id(models.inbox.InboxEvent.__table__, EventContent.envelope))

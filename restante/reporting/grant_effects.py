@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scopes
 from restante.permissions.token_scopes import expand_grants
 from restante.reporting.stats.depths import EMPTY, measure_depths
-from restante.session import Session
 
 
 def describe_effects(

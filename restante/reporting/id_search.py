@@ -6,34 +6,28 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from sqlalchemy import Column, Select, select
+from sqlalchemy import select
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import find_tenant_event
+from restante.models.a2a import A2AMessage, A2ATask
+from restante.models.accounts import Client, Project, Tenant
+from restante.models.audit import AuditEntry
+from restante.models.auth import Credential, SigningKey
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackSecret
+from restante.models.coordination import Assignment
+from restante.models.inbox import ArchivedEvent, Inbox, InboxEvent, ScheduledEvent
+from restante.models.members import Member, MemberSession, Passkey
+from restante.models.schedules import Schedule
+from restante.models.sources import Source, SourceSecret
+from restante.models.types import AnySelect
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.a2a import a2a_message, a2a_task
-from restante.storage.tables.accounts import (
-    credential,
-    operator,
-    operator_session,
-    passkey,
-    principal,
-    project,
-    tenant,
-)
-from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.auth import signing_key
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import agent_inbox, archived_event, inbox, scheduled_event
-from restante.storage.tables.quarantine import triage_job
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.sources import source, source_secret
-from restante.storage.tables.webhooks import callback, callback_attempt, callback_secret
 
 
 class Location(NamedTuple):
@@ -47,71 +41,71 @@ class _Lookup(NamedTuple):
     """A query for the resource with a page, and the columns that select the row and its tenant."""
 
     prefix: Prefix
-    query: Select[Any]
-    key: Column[Any]
-    tenant: Column[Any]
+    query: AnySelect
+    key: QueryableAttribute[Any]
+    tenant: QueryableAttribute[Any]
 
 
-def _lookup(prefix: Prefix, own: Column[Any], part: Column[Any] | None = None) -> _Lookup:
+def _lookup(
+    prefix: Prefix, own: QueryableAttribute[Any], part: QueryableAttribute[Any] | None = None
+) -> _Lookup:
     """Look up a resource by its id column `own`, or by the id column of one of its parts."""
     query = select(own)
     if part is not None:
         query = query.join(part.table, part.table.c[own.name] == own)
-    if own.table is principal:
+    if own.table is Client.__table__:
         kind = PrincipalKind.AGENT if prefix is Prefix.AGENT else PrincipalKind.SERVICE
-        query = query.where(principal.c.kind == kind.value)
-    tenant_id = audit_entry.c.chain_id if prefix is Prefix.AUDIT else own.table.c.tenant_id
+        query = query.where(Client.kind == kind.value)
+    tenant_id = AuditEntry.chain_id if prefix is Prefix.AUDIT else own.table.c.tenant_id
     return _Lookup(prefix, query, own if part is None else part, tenant_id)
 
 
 _OWN_IDS = {
-    Prefix.TENANT: tenant.c.tenant_id,
-    Prefix.AGENT: principal.c.principal_id,
-    Prefix.SERVICE: principal.c.principal_id,
-    Prefix.CALLBACK: callback.c.callback_id,
-    Prefix.SOURCE: source.c.source_id,
-    Prefix.OPERATOR: operator.c.operator_id,
-    Prefix.ASSIGNMENT: assignment.c.assignment_id,
-    Prefix.SCHEDULE: schedule.c.schedule_id,
-    Prefix.JOB: triage_job.c.job_id,
-    Prefix.AUDIT: audit_entry.c.entry_id,
+    Prefix.TENANT: Tenant.tenant_id,
+    Prefix.AGENT: Client.principal_id,
+    Prefix.SERVICE: Client.principal_id,
+    Prefix.CALLBACK: Callback.callback_id,
+    Prefix.SOURCE: Source.source_id,
+    Prefix.OPERATOR: Member.operator_id,
+    Prefix.ASSIGNMENT: Assignment.assignment_id,
+    Prefix.SCHEDULE: Schedule.schedule_id,
+    Prefix.JOB: BulkJob.job_id,
+    Prefix.AUDIT: AuditEntry.entry_id,
 }
 _TASK = _Lookup(
     Prefix.EVENT,
-    select(a2a_message.c.event_id)
-    .join(a2a_task, a2a_task.c.task_id == a2a_message.c.task_id)
-    .order_by(a2a_message.c.event_id.desc()),
-    a2a_task.c.task_id,
-    a2a_task.c.tenant_id,
+    select(A2AMessage.event_id)
+    .join(A2ATask, A2ATask.task_id == A2AMessage.task_id)
+    .order_by(A2AMessage.event_id.desc()),
+    A2ATask.task_id,
+    A2ATask.tenant_id,
 )
 _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
     **{prefix: [_lookup(prefix, column)] for prefix, column in _OWN_IDS.items()},
     Prefix.PROJECT: [
-        _Lookup(Prefix.PROJECT, select(project.c.slug), project.c.project_id, project.c.tenant_id)
+        _Lookup(Prefix.PROJECT, select(Project.slug), Project.project_id, Project.tenant_id)
     ],
     Prefix.KEY: [
         *(
-            _lookup(prefix, principal.c.principal_id, key)
+            _lookup(prefix, Client.principal_id, key)
             for prefix in (Prefix.AGENT, Prefix.SERVICE)
-            for key in (credential.c.credential_id, signing_key.c.key_id)
+            for key in (Credential.credential_id, SigningKey.key_id)
         ),
-        _lookup(Prefix.SOURCE, source.c.source_id, source_secret.c.secret_id),
-        _lookup(Prefix.CALLBACK, callback.c.callback_id, callback_secret.c.secret_id),
+        _lookup(Prefix.SOURCE, Source.source_id, SourceSecret.secret_id),
+        _lookup(Prefix.CALLBACK, Callback.callback_id, CallbackSecret.secret_id),
     ],
     Prefix.ATTEMPT: [
         _Lookup(
             Prefix.ATTEMPT,
-            select(callback_attempt.c.attempt_id).join(
-                callback, callback.c.callback_id == callback_attempt.c.callback_id
+            select(CallbackAttempt.attempt_id).join(
+                Callback, Callback.callback_id == CallbackAttempt.callback_id
             ),
-            callback_attempt.c.attempt_id,
-            callback.c.tenant_id,
+            CallbackAttempt.attempt_id,
+            Callback.tenant_id,
         )
     ],
-    Prefix.SESSION: [
-        _lookup(Prefix.OPERATOR, operator.c.operator_id, operator_session.c.session_id)
-    ],
-    Prefix.PASSKEY: [_lookup(Prefix.OPERATOR, operator.c.operator_id, passkey.c.passkey_id)],
+    Prefix.SESSION: [_lookup(Prefix.OPERATOR, Member.operator_id, MemberSession.session_id)],
+    Prefix.PASSKEY: [_lookup(Prefix.OPERATOR, Member.operator_id, Passkey.passkey_id)],
     Prefix.TASK: [_TASK],
     Prefix.CONTEXT: [_TASK],  # A context that the server created has the id of its first task.
 }
@@ -148,8 +142,8 @@ def complete_event_id(
     administrator.require(Permission.EVENTS_READ)
     first, last = (bytes.fromhex(digits.ljust(32, padding)) for padding in "0f")
     found: set[bytes] = set()
-    for table in (scheduled_event, agent_inbox, archived_event):
-        owner = select(inbox.c.tenant_id).where(inbox.c.recipient_id == table.c.recipient_id)
+    for table in (ScheduledEvent.__table__, InboxEvent.__table__, ArchivedEvent.__table__):
+        owner = select(Inbox.tenant_id).where(Inbox.recipient_id == table.c.recipient_id)
         query = select(table.c.event_id).where(
             table.c.event_id.between(first, last),
             owner.scalar_subquery() == administrator.tenant_id,

@@ -8,10 +8,13 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, Select, and_, or_, select, union_all
+from sqlalchemy import ColumnElement, SQLColumnExpression, and_, or_, select, union_all
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
+from restante.ids import Prefix, encode_id
 from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
@@ -24,25 +27,17 @@ from restante.lifecycle import (
     Status,
     effective_state,
 )
+from restante.models.accounts import Project
+from restante.models.inbox import EventContent, Inbox, LeaseEntry, QueueEntry, ScheduledEvent
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.event_filter import EventKey
 from restante.reporting.inboxes import INBOX_COUNT_CAP
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    event_content,
-    inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
-)
 
-_NUMBER = agent_inbox.c.sequence_number
+_NUMBER = models.inbox.InboxEvent.sequence_number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,11 +82,11 @@ class _Range(NamedTuple):
     limit: int
     after: Any = None
 
-    def follows(self, column: ColumnElement[Any], value: Any) -> ColumnElement[bool]:
+    def follows(self, column: SQLColumnExpression[Any], value: Any) -> ColumnElement[bool]:
         is_next: ColumnElement[bool] = column < value if self.descending else column > value
         return is_next
 
-    def read(self, query: Select[Any], *columns: ColumnElement[Any]) -> Select[Any]:
+    def read(self, query: AnySelect, *columns: SQLColumnExpression[Any]) -> AnySelect:
         order = [column.desc() if self.descending else column for column in columns]
         return query.order_by(*order).limit(self.limit)
 
@@ -161,12 +156,15 @@ def list_leases(
     administrator.require(Permission.EVENTS_READ)
     now = database_now(session)
     query = indexes.select_events(
-        lease_entry, _NUMBER, agent_inbox.c.event_id, agent_inbox.c.claim_generation
-    ).where(lease_entry.c.recipient_id == agent.id, lease_entry.c.due_at > now)
+        LeaseEntry.__table__,
+        _NUMBER,
+        models.inbox.InboxEvent.event_id,
+        models.inbox.InboxEvent.claim_generation,
+    ).where(LeaseEntry.recipient_id == agent.id, LeaseEntry.due_at > now)
     if consumer is not None:
         query = query.where(claimed_by(consumer))
     if generations:
-        query = query.where(agent_inbox.c.event_id.in_(list(generations)))
+        query = query.where(models.inbox.InboxEvent.event_id.in_(list(generations)))
     found = session.execute(query.order_by(_NUMBER).limit(limit))
     numbers = [row.sequence_number for row in found]
     rows = _load_events(session, _Range(agent.id, descending=False, limit=limit), numbers)
@@ -188,29 +186,29 @@ def count_finished(session: Session, agent: Client) -> dict[Status, int]:
         STATUS_BY_STATE[state]: _count(session, _select_numbers(session, agent.id, state))
         for state in (State.COMPLETED, State.CANCELLED, State.EXPIRED)
     }
-    unscheduled = select(scheduled_event.c.event_id).filter_by(recipient_id=agent.id, due_at=None)
+    unscheduled = select(ScheduledEvent.event_id).filter_by(recipient_id=agent.id, due_at=None)
     counts[Status.CANCELLED] += _count(session, unscheduled)
     return counts
 
 
-def _count(session: Session, query: Select[Any]) -> int:
+def _count(session: Session, query: AnySelect) -> int:
     return count_rows(session, query.limit(INBOX_COUNT_CAP + 1))
 
 
-def _select_numbers(session: Session, recipient_id: bytes, *states: State) -> Select[Any]:
+def _select_numbers(session: Session, recipient_id: bytes, *states: State) -> AnySelect:
     """Select the sequence numbers of an inbox's completed events, or of those in other states."""
     if states == (State.COMPLETED,):
         return select_by_pk(_NUMBER).filter_by(recipient_id=recipient_id, state=State.COMPLETED)
-    projects = select(project.c.project_id).join(inbox, inbox.c.tenant_id == project.c.tenant_id)
+    projects = select(Project.project_id).join(Inbox, Inbox.tenant_id == Project.tenant_id)
     # With a join in place of this list, the database would read the entries of all states.
-    project_ids = session.scalars(projects.where(inbox.c.recipient_id == recipient_id)).all()
-    entry = queue_entry.c
+    project_ids = session.scalars(projects.where(Inbox.recipient_id == recipient_id)).all()
+    entry = QueueEntry
     queued = (
         select(entry.sequence_number)
-        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
         .where(entry.recipient_id == recipient_id, entry.project_id.in_(project_ids))
     )
-    claimed = select(lease_entry.c.sequence_number).filter_by(recipient_id=recipient_id)
+    claimed = select(LeaseEntry.sequence_number).filter_by(recipient_id=recipient_id)
     parts = (
         claimed if state is State.CLAIMED else queued.filter_by(state=state) for state in states
     )
@@ -222,7 +220,7 @@ def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
     query = _select_numbers(session, page.recipient_id, *states)
     number = query.selected_columns.sequence_number
     if states == [State.DELAYED]:  # Leave out the events that wait for an answer.
-        ended_by = select_by_pk(agent_inbox.c.claim_ended_by)
+        ended_by = select_by_pk(models.inbox.InboxEvent.claim_ended_by)
         ended_by = ended_by.filter_by(recipient_id=page.recipient_id, sequence_number=number)
         query = query.where(ended_by.scalar_subquery() != ClaimEnd.ASKED)
     if page.after is not None:
@@ -233,17 +231,17 @@ def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
 def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> Sequence[Any]:
     if not numbers:
         return []
-    query = join_content(select_by_pk(agent_inbox, event_content.c.envelope)).where(
-        agent_inbox.c.recipient_id == page.recipient_id, _NUMBER.in_(numbers)
-    )
+    query = join_content(
+        select_by_pk(models.inbox.InboxEvent.__table__, EventContent.envelope)
+    ).where(models.inbox.InboxEvent.recipient_id == page.recipient_id, _NUMBER.in_(numbers))
     return session.execute(page.read(query, _NUMBER)).all()
 
 
 def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> Sequence[Any]:
     """Load scheduled events, or those that were cancelled while they were scheduled."""
-    due_at, event_id = scheduled_event.c.due_at, scheduled_event.c.event_id
-    query = without_columns(select(scheduled_event), CONTENT_COLUMNS).where(
-        scheduled_event.c.recipient_id == page.recipient_id
+    due_at, event_id = ScheduledEvent.due_at, ScheduledEvent.event_id
+    query = without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS).where(
+        ScheduledEvent.recipient_id == page.recipient_id
     )
     if Status.SCHEDULED in statuses:
         query = page.read(query.where(due_at.is_not(None)), due_at, event_id)

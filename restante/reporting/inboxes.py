@@ -27,7 +27,9 @@ from sqlalchemy import (
     select,
     true,
 )
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import (
     CLIENTS,
     Client,
@@ -44,25 +46,23 @@ from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.inbox.publishing.reachability import has_active_callback
 from restante.inbox.stats import oldest_pending_at
 from restante.lifecycle import PENDING_STATES, State, Status
+from restante.models.callbacks import Callback
+from restante.models.inbox import (
+    Inbox,
+    InboxEvent,
+    InboxOutage,
+    LeaseEntry,
+    Presence,
+    ScheduledEvent,
+)
+from restante.models.notifications import Node
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.reporting.stats.depths import select_depths
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    inbox,
-    inbox_outage,
-    lease_entry,
-    presence,
-    scheduled_event,
-)
-from restante.storage.tables.notifications import node, open_stream
-from restante.storage.tables.webhooks import callback
 
 INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
@@ -154,9 +154,13 @@ def load_inbox_overview(session: Session, agent: Client, now: datetime) -> Inbox
 def _select_streams(agent_id: Any, alive_since: Any) -> Select[Any, Any, Any]:
     """Select an agent's streams on the server processes that were seen after `alive_since`."""
     return (
-        select(open_stream.c.opened_at, open_stream.c.node_id, node.c.seen_at)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == agent_id, node.c.seen_at > alive_since)
+        select(
+            models.notifications.OpenStream.opened_at,
+            models.notifications.OpenStream.node_id,
+            Node.seen_at,
+        )
+        .join(Node, Node.node_id == models.notifications.OpenStream.node_id)
+        .where(models.notifications.OpenStream.recipient_id == agent_id, Node.seen_at > alive_since)
     )
 
 
@@ -166,34 +170,36 @@ def _count(rows: Select[*tuple[Any, ...]]) -> ColumnElement[int]:
 
 _COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 _LIMIT = bindparam("limit", type_=Integer())
-_RECIPIENT = bindparam("recipient", type_=inbox.c.recipient_id.type)
-_IS_INBOX = inbox.c.recipient_id == _RECIPIENT
-_SCHEDULED = select(scheduled_event.c.due_at).filter_by(recipient_id=_RECIPIENT)
+_RECIPIENT = bindparam("recipient", type_=Inbox.recipient_id.type)
+_IS_INBOX = Inbox.recipient_id == _RECIPIENT
+_SCHEDULED = select(ScheduledEvent.due_at).filter_by(recipient_id=_RECIPIENT)
 _PENDING = select_in_states(*PENDING_STATES).where(_IS_INBOX)
 _FIRST_PENDING = select(func.min(_PENDING.limit(_LIMIT).subquery().c.sequence_number))
 _OVERVIEW = (
     select(
-        inbox.c.tenant_id,
-        *inbox_outage.c["started_at", "reported_at", "reason"],
-        _count(_SCHEDULED.where(scheduled_event.c.due_at.is_not(None))).label("scheduled"),
+        Inbox.tenant_id,
+        InboxOutage.started_at,
+        InboxOutage.reported_at,
+        InboxOutage.reason,
+        _count(_SCHEDULED.where(ScheduledEvent.due_at.is_not(None))).label("scheduled"),
         _count(_PENDING).label("pending"),
-        _count(select(lease_entry.c.due_at).filter_by(recipient_id=_RECIPIENT)).label("claimed"),
+        _count(select(LeaseEntry.due_at).filter_by(recipient_id=_RECIPIENT)).label("claimed"),
         _count(select_in_states(State.QUARANTINED).where(_IS_INBOX)).label("quarantined"),
         _count(_select_streams(_RECIPIENT, bindparam("alive"))).label("streams"),
-        select(agent_inbox.c.available_at)
+        select(InboxEvent.available_at)
         .filter_by(recipient_id=_RECIPIENT, sequence_number=_FIRST_PENDING.scalar_subquery())
         .label("oldest_at"),
         has_active_callback(_RECIPIENT).label("has_callback"),
-        select(callback.c.status)
+        select(Callback.status)
         .where(
-            callback.c.agent_id == _RECIPIENT,
-            callback.c.status.not_in(("rejected", "removed")),
+            Callback.agent_id == _RECIPIENT,
+            Callback.status.not_in(("rejected", "removed")),
         )
-        .order_by(callback.c.status != "active", callback.c.status.desc())
+        .order_by(Callback.status != "active", Callback.status.desc())
         .limit(1)
         .label("callback_status"),
     )
-    .outerjoin_from(inbox, inbox_outage, inbox_outage.c.recipient_id == inbox.c.recipient_id)
+    .outerjoin_from(Inbox, InboxOutage, InboxOutage.recipient_id == Inbox.recipient_id)
     .where(_IS_INBOX)
 )
 
@@ -217,7 +223,7 @@ class InboxCategory(StrEnum):
 def _is_in_category(
     category: InboxCategory | None, depths: Subquery, now: datetime, default_limit: int
 ) -> ColumnElement[bool]:
-    status = principal.c.status
+    status = models.accounts.Client.status
     active = status == ClientStatus.ACTIVE.value
     not_removed = status != ClientStatus.REMOVED.value
     match category:
@@ -226,7 +232,7 @@ def _is_in_category(
         case InboxCategory.ACTIVE | InboxCategory.DISABLED | InboxCategory.REMOVED:
             return status == category.value
         case InboxCategory.PAUSED:
-            return active & (principal.c.paused == true())
+            return active & (models.accounts.Client.paused == true())
         case InboxCategory.FULL:
             limit = select_inbox_limit(default_limit)
             return not_removed & (depths.c.unsettled >= NEARLY_FULL * limit)
@@ -237,22 +243,24 @@ def _is_in_category(
 
 
 def _is_away(now: datetime) -> ColumnElement[bool]:
-    since = presence.c.polled_at
+    since = Presence.polled_at
     unseen = or_(since.is_(None), since <= now - ONLINE_WINDOW)
-    streams = _select_streams(principal.c.principal_id, now - NODE_TIMEOUT)
-    connected = or_(streams.exists(), has_active_callback(principal.c.principal_id))
-    expected = and_(not_(principal.c.paused), not_(principal.c.answered_by_people))
+    streams = _select_streams(models.accounts.Client.principal_id, now - NODE_TIMEOUT)
+    connected = or_(streams.exists(), has_active_callback(models.accounts.Client.principal_id))
+    expected = and_(
+        not_(models.accounts.Client.paused), not_(models.accounts.Client.answered_by_people)
+    )
     reports_outage = exists().where(
-        inbox_outage.c.recipient_id == principal.c.principal_id,
-        inbox_outage.c.started_at.is_not(None),
-        inbox_outage.c.reported_at > now - MAX_REPORT_GAP,
+        InboxOutage.recipient_id == models.accounts.Client.principal_id,
+        InboxOutage.started_at.is_not(None),
+        InboxOutage.reported_at > now - MAX_REPORT_GAP,
     )
     return and_(expected, unseen, not_(connected), not_(reports_outage))
 
 
 def _select_inbox_depths(tenant_id: bytes) -> Subquery:
     """Select the totals of each non-empty inbox. A count of 0 is NULL, as for an empty inbox."""
-    depth = select_depths(inbox.c.tenant_id == tenant_id).subquery().c
+    depth = select_depths(Inbox.tenant_id == tenant_id).subquery().c
     unsettled = case((depth.pending > depth.scheduled, depth.pending), else_=depth.scheduled)
     totals = select(
         depth.recipient_id,
@@ -302,10 +310,12 @@ def list_inboxes(
     listed = (category or "", name_part, project, sort_by, str(reverse))
     list_key = ("inbox list", tenant_id.hex(), *listed)
     offset = pagination.decode(session, list_key, token) or 0
-    depths, agent = _select_inbox_depths(tenant_id), principal.c
+    depths, agent = _select_inbox_depths(tenant_id), models.accounts.Client
     query = (
         select(*CLIENTS.columns)
-        .outerjoin_from(principal, presence, presence.c.recipient_id == agent.principal_id)
+        .outerjoin_from(
+            models.accounts.Client, Presence, Presence.recipient_id == agent.principal_id
+        )
         .where(agent.tenant_id == tenant_id, agent.kind == PrincipalKind.AGENT.value)
         .where(_is_in_category(category, depths, now, context(session).limits.max_pending))
     )
@@ -318,7 +328,7 @@ def list_inboxes(
     if sort_by is InboxSort.NAME:
         query = query.order_by(agent.name.desc() if reverse else agent.name)
     else:
-        column = presence.c.last_seen_at if sort_by is InboxSort.SEEN else depths.c[sort_by]
+        column = Presence.last_seen_at if sort_by is InboxSort.SEEN else depths.c[sort_by]
         descending = (sort_by is not InboxSort.OLDEST) is not reverse
         query = query.order_by(
             column.is_(None), column.desc() if descending else column, agent.name
@@ -356,5 +366,7 @@ def list_streams(session: Session, administrator: Administrator, agent: Client) 
     """Return the open streams of one of the tenant's agents, oldest first."""
     administrator.require(Permission.EVENTS_READ)
     streams = _select_streams(agent.id, database_now(session) - NODE_TIMEOUT)
-    rows = session.execute(streams.order_by(open_stream.c.opened_at).limit(MAX_STREAMS))
+    rows = session.execute(
+        streams.order_by(models.notifications.OpenStream.opened_at).limit(MAX_STREAMS)
+    )
     return [OpenStream(row.opened_at, row.node_id.hex()[-8:], row.seen_at) for row in rows]

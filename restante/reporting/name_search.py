@@ -5,18 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from sqlalchemy import Column, ColumnElement, func, or_, select
+from sqlalchemy import ColumnElement, func, or_, select
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
+from restante.ids import Prefix, encode_id
+from restante.models.accounts import Client
+from restante.models.members import Member
+from restante.models.schedules import Schedule
+from restante.models.sources import Source
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.search_terms import rank_matches
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import operator, principal
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.sources import source
 from restante.storage.text import contains_text
 
 
@@ -32,27 +33,25 @@ class _NameColumns:
     """Where one kind of resource is stored. The first of `names` is displayed."""
 
     permission: Permission
-    id: Column[Any]
-    names: tuple[Column[Any], ...]
+    id: QueryableAttribute[Any]
+    names: tuple[QueryableAttribute[Any], ...]
     conditions: tuple[ColumnElement[bool], ...] = ()
 
 
 def _clients(kind: PrincipalKind) -> _NameColumns:
-    is_kind = principal.c.kind == kind.value
-    return _NameColumns(
-        Permission.AGENTS_READ, principal.c.principal_id, (principal.c.name,), (is_kind,)
-    )
+    is_kind = Client.kind == kind.value
+    return _NameColumns(Permission.AGENTS_READ, Client.principal_id, (Client.name,), (is_kind,))
 
 
 _COLUMNS = {
     Prefix.AGENT: _clients(PrincipalKind.AGENT),
     Prefix.SERVICE: _clients(PrincipalKind.SERVICE),
-    Prefix.SOURCE: _NameColumns(Permission.SOURCES_READ, source.c.source_id, (source.c.name,)),
+    Prefix.SOURCE: _NameColumns(Permission.SOURCES_READ, Source.source_id, (Source.name,)),
     Prefix.SCHEDULE: _NameColumns(
-        Permission.SCHEDULES_READ, schedule.c.schedule_id, (schedule.c.name,)
+        Permission.SCHEDULES_READ, Schedule.schedule_id, (Schedule.name,)
     ),
     Prefix.OPERATOR: _NameColumns(
-        Permission.OPERATORS_READ, operator.c.operator_id, (operator.c.email, operator.c.name)
+        Permission.OPERATORS_READ, Member.operator_id, (Member.email, Member.name)
     ),
 }
 
@@ -88,7 +87,7 @@ def find_by_name(
 def list_agent_names(session: Session, administrator: Administrator, *, limit: int) -> list[str]:
     """Return the names of the tenant's first `limit` agents in alphabetical order."""
     administrator.require(Permission.AGENTS_READ)
-    query = select(principal.c.name).filter_by(
+    query = select(Client.name).filter_by(
         tenant_id=administrator.tenant_id, kind=PrincipalKind.AGENT.value
     )
-    return list(session.scalars(query.order_by(principal.c.name).limit(limit)))
+    return list(session.scalars(query.order_by(Client.name).limit(limit)))

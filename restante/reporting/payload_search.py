@@ -12,23 +12,23 @@ from dataclasses import dataclass
 from functools import partial
 
 from sqlalchemy import func, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
+from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import fit_page
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
+from restante.models.inbox import EventContent, InboxEvent, KeptPayload, ScheduledEvent
 from restante.permissions.roles import Permission
 from restante.reporting import event_search
 from restante.reporting.event_detail import redact_payload
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.payload_query import PayloadQuery
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import agent_inbox, event_content, kept_payload, scheduled_event
 from restante.storage.transaction import Database
 
 MAX_EVENTS = 5_000
@@ -148,20 +148,18 @@ def _load_batch(
 ) -> list[tuple[EventKey, RedactedJson | None]]:
     """Return the leading keys whose payloads fit into one page, with those payloads."""
     if filters.status is Status.SCHEDULED:
-        table = scheduled_event
+        table = ScheduledEvent.__table__
         sizes = select(table.c.event_id, table.c.payload_bytes)
         contents = select(table.c.event_id, table.c.envelope, table.c.payload)
     else:
-        table = agent_inbox
+        table = InboxEvent.__table__
         sizes = select_by_event_id(table.c.event_id, table.c.payload_bytes)
-        kept = select(kept_payload.c.payload).where(
-            kept_payload.c.event_id == table.c.event_id,
-            kept_payload.c.expires_at > database_now(session),
+        kept = select(KeptPayload.payload).where(
+            KeptPayload.event_id == table.c.event_id,
+            KeptPayload.expires_at > database_now(session),
         )
-        stored = func.coalesce(event_content.c.payload, kept.scalar_subquery()).label("payload")
-        contents = join_content(
-            select_by_event_id(table.c.event_id, event_content.c.envelope, stored)
-        )
+        stored = func.coalesce(EventContent.payload, kept.scalar_subquery()).label("payload")
+        contents = join_content(select_by_event_id(table.c.event_id, EventContent.envelope, stored))
     rules = load_redacted_paths(session, administrator)
     rows = session.execute(sizes.where(table.c.event_id.in_([key.event_id for key in keys])))
     size_by_id = {row.event_id: row.payload_bytes for row in rows}

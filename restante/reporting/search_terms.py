@@ -7,21 +7,16 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import String, cast, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import join_content
 from restante.lifecycle import Status
+from restante.models.inbox import EventContent, EventCorrelation, InboxEvent, ScheduledEvent
 from restante.permissions.roles import Permission
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.event_search import limit_to_step, select_in_order
-from restante.session import Session
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    event_content,
-    event_correlation,
-    scheduled_event,
-)
 from restante.storage.text import contains_text
 
 SUGGESTION_SCAN_LIMIT = 500
@@ -46,7 +41,7 @@ def list_recent_terms(
     """Return up to `limit` values of `type` and of `sender` from the newest events, sorted."""
     administrator.require(Permission.EVENTS_READ)
     events = select_in_order(administrator.tenant_id, EventFilter()).limit(SUGGESTION_SCAN_LIMIT)
-    newest = events.with_only_columns(agent_inbox.c.type, agent_inbox.c.sender).subquery()
+    newest = events.with_only_columns(InboxEvent.type, InboxEvent.sender).subquery()
     rows = session.execute(select(newest).distinct()).mappings().all()
     return {name: sorted({row[name] for row in rows})[:limit] for name in ("type", "sender")}
 
@@ -83,15 +78,15 @@ def find_event_values(
         field: set() for field in ("type", "sender", "correlation_id", "ordering_key")
     }
     for query, sender, envelope in (
-        (join_content(newest), agent_inbox.c.sender, event_content.c.envelope),
-        (scheduled, scheduled_event.c.sender, scheduled_event.c.envelope),
+        (join_content(newest), InboxEvent.sender, EventContent.envelope),
+        (scheduled, ScheduledEvent.sender, ScheduledEvent.envelope),
     ):
         may_match = contains_text(cast(envelope, String), escaped)
         for row in session.execute(query.with_only_columns(sender, envelope).where(may_match)):
             fields = orjson.loads(row.envelope) | {"sender": row.sender}
             for field, found in values.items():
                 found.add(fields[field] or "")
-    exact = select(event_correlation.c.event_id).filter_by(
+    exact = select(EventCorrelation.event_id).filter_by(
         tenant_id=tenant_id, correlation_hash=hash_key(text)
     )
     if session.scalar(exact.limit(1)) is not None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
@@ -17,17 +18,15 @@ from restante.inbox.failures import LEASE_EXPIRED
 from restante.inbox.outages import LONG_OUTAGE
 from restante.inbox.stuck_events import StuckEvent
 from restante.lifecycle import ENDED_STATES, Status
+from restante.models.coordination import Assignment
+from restante.models.inbox import EventFailure, InboxEvent, Presence
+from restante.models.types import not_null
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, SCAN_LIMIT, find_near_expiry
 from restante.reporting.inboxes import InboxOverview
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import agent_inbox, presence
-from restante.storage.tables.quarantine import event_failure
-from restante.storage.types import not_null
 
 MAX_WAIT = timedelta(days=1)
 RESUME_TIME = timedelta(minutes=3)
@@ -85,7 +84,7 @@ class Urgency:
             return True
         of_cause, failure = (
             FailureFilter(failure_signature=cause.failure_signature),
-            event_failure.c,
+            EventFailure,
         )
         query = select_failures(
             self._tenant_id, of_cause, failure.recipient_id, failure.quarantined_at
@@ -95,18 +94,18 @@ class Urgency:
 
     def is_unroutable_due(self, _count: int) -> bool:
         """Return False while the last event of every unroutable assignment may still complete it."""
-        failure, work = event_failure.c, assignment.c
+        failure, work = EventFailure, Assignment
         query = (
-            select(work.agent_id, agent_inbox.c.state, failure.code, failure.quarantined_at)
-            .outerjoin_from(assignment, agent_inbox, agent_inbox.c.event_id == work.event_id)
-            .outerjoin(event_failure, failure.event_id == work.event_id)
+            select(work.agent_id, InboxEvent.state, failure.code, failure.quarantined_at)
+            .outerjoin_from(Assignment, InboxEvent, InboxEvent.event_id == work.event_id)
+            .outerjoin(EventFailure, failure.event_id == work.event_id)
             .where(work.tenant_id == self._tenant_id, work.state == AssignmentState.UNROUTABLE)
             .limit(SCAN_LIMIT)
         )
         return any(
             self._has_lasted(agent_id, quarantined_at, RESUME_TIME)
-            if quarantined_at and code == LEASE_EXPIRED.code
-            else state is None or state in ENDED_STATES
+            if agent_id and quarantined_at and code == LEASE_EXPIRED.code
+            else state in (None, *ENDED_STATES)
             for agent_id, state, code, quarantined_at in self._session.execute(query).all()
         )
 
@@ -118,9 +117,7 @@ class Urgency:
     def _load_awake_period(self, agent_id: bytes) -> tuple[datetime, datetime]:
         """Return the times of the agent's first and last request since it last slept."""
         if agent_id not in self._awake:
-            query = select(presence.c.woke_at, presence.c.requested_at).filter_by(
-                recipient_id=agent_id
-            )
+            query = select(Presence.woke_at, Presence.requested_at).filter_by(recipient_id=agent_id)
             woke_at, requested_at = self._session.execute(query).first() or (None, None)
             self._awake[agent_id] = (woke_at or self._now, requested_at or self._now)
         return self._awake[agent_id]

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from sqlalchemy import exists, select
+from sqlalchemy.orm import Session
 
+from restante.models.accounts import Client
+from restante.models.coordination import Assignment, MemoryEntry, Room
 from restante.permissions.principal import PrincipalKind
-from restante.session import Session
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.coordination import assignment, memory_entry, room
 
 
 def list_unused_features(session: Session, tenant_id: bytes) -> set[str]:
     """Return those of `assignments`, `rooms` and `services` of which the tenant has none."""
     checks = {
-        "assignments": exists().where(assignment.c.tenant_id == tenant_id),
-        "rooms": exists().where(room.c.tenant_id == tenant_id),
+        "assignments": exists().where(Assignment.tenant_id == tenant_id),
+        "rooms": exists().where(Room.tenant_id == tenant_id),
         "services": exists().where(
-            principal.c.tenant_id == tenant_id, principal.c.kind == PrincipalKind.SERVICE.value
+            Client.tenant_id == tenant_id, Client.kind == PrincipalKind.SERVICE.value
         ),
     }
     row = session.execute(select(*checks.values())).one()
@@ -25,4 +25,4 @@ def list_unused_features(session: Session, tenant_id: bytes) -> set[str]:
 
 def has_memory(session: Session, agent_id: bytes) -> bool:
     """Return whether the agent's memory has a key, including a recently deleted one."""
-    return bool(session.scalar(select(exists().where(memory_entry.c.agent_id == agent_id))))
+    return bool(session.scalar(select(exists().where(MemoryEntry.agent_id == agent_id))))

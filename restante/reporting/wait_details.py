@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, load_agent
 from restante.accounts.grants import get_grants
@@ -14,13 +15,12 @@ from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
 from restante.inbox import failures, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.models.inbox import InboxEvent, OrderingKey
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import list_answerers
 from restante.reporting.event_detail import EventSummary, summarize_event
 from restante.reporting.waits import Wait, WaitReason
-from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.tables.inbox import agent_inbox, ordering_key
 
 
 @dataclass(slots=True)
@@ -80,8 +80,8 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
 
 
 def _find_head(session: Session, event: Any) -> bytes | None:
-    head = select(ordering_key.c.head_sequence).filter_by(
+    head = select(OrderingKey.head_sequence).filter_by(
         recipient_id=event.recipient_id, project_id=event.project_id, key_hash=event.key_hash
     )
-    query = select(agent_inbox.c.event_id).filter_by(recipient_id=event.recipient_id)
+    query = select(InboxEvent.event_id).filter_by(recipient_id=event.recipient_id)
     return session.scalar(query.filter_by(sequence_number=head.scalar_subquery()))

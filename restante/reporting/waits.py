@@ -13,9 +13,11 @@ from enum import StrEnum, auto
 from typing import Any
 
 from sqlalchemy import bindparam, case, func, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.auth.access import find_claimable_projects
+from restante.ids import Prefix, parse_id
 from restante.inbox import indexes, rows
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
@@ -23,18 +25,10 @@ from restante.inbox.publishing.receipts import Receipt, get_receipt
 from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
 from restante.inbox.timers import run_due
 from restante.lifecycle import PENDING_STATES, State, Status, awaits_answer, effective_state
+from restante.models.callbacks import Callback
+from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
-from restante.session import Session
-from restante.storage.ids import Prefix, parse_id
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    inbox,
-    inbox_outage,
-    queue_entry,
-    scheduled_event,
-)
-from restante.storage.tables.webhooks import callback
 from restante.webhooks import callbacks
 from restante.webhooks.scheduler import load_delivery_permissions
 
@@ -168,10 +162,10 @@ def _load_facts(session: Session, tenant_id: bytes, agents: Sequence[Client]) ->
         return []
     queries = [SummaryQuery(agent_id, (), count_in_flight=True) for agent_id in ids]
     summaries = refresh_summaries(session, queries, run_timers=False)
-    outages = select(inbox_outage.c.recipient_id).where(
-        inbox_outage.c.recipient_id.in_(ids),
-        inbox_outage.c.started_at.is_not(None),
-        inbox_outage.c.reported_at > summaries[ids[0]].now - MAX_REPORT_GAP,
+    outages = select(InboxOutage.recipient_id).where(
+        InboxOutage.recipient_id.in_(ids),
+        InboxOutage.started_at.is_not(None),
+        InboxOutage.reported_at > summaries[ids[0]].now - MAX_REPORT_GAP,
     )
     in_outage = set(session.scalars(outages))
     projects = find_claimable_projects(session, tenant_id, ids)
@@ -184,7 +178,7 @@ def _load_facts(session: Session, tenant_id: bytes, agents: Sequence[Client]) ->
 
 def _add_callbacks(session: Session, facts: Mapping[bytes, InboxFacts]) -> None:
     query = callbacks.select_callbacks().where(
-        callback.c.agent_id.in_(list(facts)), callback.c.status.not_in(("rejected", "removed"))
+        Callback.agent_id.in_(list(facts)), Callback.status.not_in(("rejected", "removed"))
     )
     hooks = sorted(map(callbacks.CALLBACKS.build, session.execute(query)), key=_is_working)
     permissions = load_delivery_permissions(session, {hook.agent_id for hook in hooks})
@@ -199,13 +193,15 @@ def _is_working(hook: callbacks.Callback) -> bool:
     return hook.status is callbacks.Status.ACTIVE and not hook.failures
 
 
-_EVENT, _ENTRY = agent_inbox.c, queue_entry.c
-_CLAIM_END = rows.select_by_pk(_EVENT.claim_ended_by).where(indexes.is_event_of(queue_entry))
+_EVENT, _ENTRY = InboxEvent, QueueEntry
+_CLAIM_END = rows.select_by_pk(_EVENT.claim_ended_by).where(
+    indexes.is_event_of(QueueEntry.__table__)
+)
 _ENTRIES = (
     indexes.select_in_states(*PENDING_STATES)
     .add_columns(_ENTRY.project_id, _ENTRY.state)
     .add_columns(case((_ENTRY.state == State.DELAYED, _CLAIM_END.scalar_subquery())).label("ended"))
-    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .where(Inbox.recipient_id == bindparam("recipient"))
     .limit(INBOX_COUNT_CAP + 1)
     .subquery()
 )
@@ -216,16 +212,16 @@ _GROUPS = (
 )
 # The oldest event stands for all others with the same project, state and kind of delay.
 _PENDING_GROUPS = (
-    rows.select_by_pk(agent_inbox, _GROUPS.c.events)
+    rows.select_by_pk(InboxEvent.__table__, _GROUPS.c.events)
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-    .join_from(_GROUPS, agent_inbox, _EVENT.sequence_number == _GROUPS.c.number)
+    .join_from(_GROUPS, InboxEvent, _EVENT.sequence_number == _GROUPS.c.number)
     .where(_EVENT.recipient_id == bindparam("recipient"))
     .order_by(_GROUPS.c.number)
 )
 _NEXT_SCHEDULED = (
-    without_columns(select(scheduled_event), CONTENT_COLUMNS)
+    without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS)
     .filter_by(recipient_id=bindparam("recipient"))
-    .where(scheduled_event.c.due_at.is_not(None))
-    .order_by(scheduled_event.c.due_at)
+    .where(ScheduledEvent.due_at.is_not(None))
+    .order_by(ScheduledEvent.due_at)
     .limit(1)
 )

@@ -14,8 +14,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Select, delete, insert, select, update
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
@@ -25,22 +27,21 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
+from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.operators import build_producer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
+from restante.models.accounts import Project
+from restante.models.types import AnySelect
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.storage.loading import RowLoader, fetch_one
+from restante.storage.loading import RowLoader, change_rows, fetch_one
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import project
-from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import retry_on_duplicate
 
 Caller = Principal | Administrator
@@ -93,7 +94,12 @@ class Schedule:
         return Recurrence(self.cron, self.timezone).list_from(self.next_at, count)
 
 
-_SCHEDULES = RowLoader(Schedule, schedule, coalesce=schedule.c.coalesces, project=project.c.slug)
+_SCHEDULES = RowLoader(
+    Schedule,
+    models.schedules.Schedule.__table__,
+    coalesce=models.schedules.Schedule.coalesces,
+    project=Project.slug,
+)
 
 
 def create_schedule(
@@ -121,7 +127,9 @@ def create_schedule(
     batch = prepare_batch(session, creator, [publication])
     now = batch.now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
-    namesake = select(schedule.c.schedule_id).filter_by(created_by=creator.public_id, name=name)
+    namesake = select(models.schedules.Schedule.schedule_id).filter_by(
+        created_by=creator.public_id, name=name
+    )
     if existing := session.scalar(namesake):
         public_id = encode_id(Prefix.SCHEDULE, existing)
         raise ScheduleExists(
@@ -129,7 +137,7 @@ def create_schedule(
             f"schedule update` or send PATCH /api/v1/schedules/{public_id}.",
             schedule_id=public_id,
         )
-    caps.SCHEDULES.reserve(session, creator.tenant_id, schedule)
+    caps.SCHEDULES.reserve(session, creator.tenant_id, models.schedules.Schedule.__table__)
     if creator.kind is not PrincipalKind.OPERATOR:
         _lock_active_creator(session, creator)
     schedule_id = new_id()
@@ -148,7 +156,7 @@ def create_schedule(
         **dump_template(publication),
     }
     with retry_on_duplicate():
-        session.execute(insert(schedule), row)
+        session.execute(insert(models.schedules.Schedule), row)
     reason = f"{name}: {recurrence.cron} ({recurrence.timezone})"
     record_change(session, creator.tenant_id, audit, Action.SCHEDULE_CREATE, schedule_id, reason)
     return schedule_id
@@ -171,7 +179,9 @@ def load_creator(session: Session, public_id: str) -> Principal:
 
 def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
     """Return a schedule. Raises NotFound if the caller may not see it."""
-    query = _select_schedules(session, caller).where(schedule.c.schedule_id == schedule_id)
+    query = _select_schedules(session, caller).where(
+        models.schedules.Schedule.schedule_id == schedule_id
+    )
     if (found := _SCHEDULES.first(session, query)) is None:
         raise NotFound(_NOT_VISIBLE if isinstance(caller, Principal) else None)
     return found
@@ -179,8 +189,14 @@ def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) ->
 
 def load_publication(session: Session, found: Schedule) -> Publication:
     """Return the publication of a schedule from `get_schedule`. The payload is not redacted."""
-    query = select(schedule.c.event_type, schedule.c.event_fields, schedule.c.payload)
-    return load_template(fetch_one(session, query.where(schedule.c.schedule_id == found.id)))
+    query = select(
+        models.schedules.Schedule.event_type,
+        models.schedules.Schedule.event_fields,
+        models.schedules.Schedule.payload,
+    )
+    return load_template(
+        fetch_one(session, query.where(models.schedules.Schedule.schedule_id == found.id))
+    )
 
 
 def list_schedules(
@@ -190,16 +206,21 @@ def list_schedules(
     reader = caller.public_id if isinstance(caller, Principal) else caller.tenant_id.hex()
     list_key = ("schedules", reader)
     query = _select_schedules(session, caller)
-    page = fetch_page(session, query, list_key, by=schedule.c.schedule_id, limit=limit, token=token)
+    page = fetch_page(
+        session, query, list_key, by=models.schedules.Schedule.schedule_id, limit=limit, token=token
+    )
     return page.map(_SCHEDULES.build)
 
 
 def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Schedule]:
     """Return up to `limit` schedules that paused themselves, oldest first."""
     query = _select_schedules(session, caller).where(
-        schedule.c.next_at.is_(None), schedule.c.paused_reason.is_not(None)
+        models.schedules.Schedule.next_at.is_(None),
+        models.schedules.Schedule.paused_reason.is_not(None),
     )
-    return _SCHEDULES.all(session, query.order_by(schedule.c.schedule_id).limit(limit))
+    return _SCHEDULES.all(
+        session, query.order_by(models.schedules.Schedule.schedule_id).limit(limit)
+    )
 
 
 def lock_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
@@ -207,7 +228,9 @@ def lock_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -
     found = _get_for_change(session, caller, schedule_id)
     if isinstance(caller, Principal):
         _lock_active_creator(session, caller)
-    session.execute(select(schedule.c.name).filter_by(schedule_id=found.id).with_for_update())
+    session.execute(
+        select(models.schedules.Schedule.name).filter_by(schedule_id=found.id).with_for_update()
+    )
     return _get_for_change(session, caller, schedule_id)
 
 
@@ -247,7 +270,9 @@ def update_schedule(
     if found.due_at is not None and values.get("next_at", found.next_at) == found.next_at:
         # One of the times must differ, so that a job that has read the old row rolls back.
         values["due_at"] = found.due_at + timedelta(microseconds=1)
-    session.execute(update(schedule).filter_by(schedule_id=found.id).values(values))
+    session.execute(
+        update(models.schedules.Schedule).filter_by(schedule_id=found.id).values(values)
+    )
     record_change(session, caller.tenant_id, audit, Action.SCHEDULE_UPDATE, found.id, reason)
     return get_schedule(session, caller, schedule_id)
 
@@ -285,8 +310,10 @@ def delete_schedule(
 ) -> Schedule:
     """Delete a schedule and return it. The events that it published remain. Raises NotFound."""
     found = _get_for_change(session, caller, schedule_id, allow_lost_grant=True)
-    statement = delete(schedule).where(schedule.c.schedule_id == found.id)
-    if not session.execute(statement).rowcount:
+    statement = delete(models.schedules.Schedule).where(
+        models.schedules.Schedule.schedule_id == found.id
+    )
+    if not change_rows(session, statement):
         raise NotFound
     record_change(session, caller.tenant_id, audit, Action.SCHEDULE_DELETE, found.id, found.name)
     return found
@@ -339,25 +366,30 @@ def _get_for_change(
 
 def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) -> bool:
     """Pause or resume a schedule. Return False if it is in that state already."""
-    is_paused = schedule.c.next_at.is_(None)
+    is_paused = models.schedules.Schedule.next_at.is_(None)
     statement = (
-        update(schedule)
-        .where(schedule.c.schedule_id == found.id, ~is_paused if next_at is None else is_paused)
+        update(models.schedules.Schedule)
+        .where(
+            models.schedules.Schedule.schedule_id == found.id,
+            ~is_paused if next_at is None else is_paused,
+        )
         .values(next_at=next_at, due_at=next_at, paused_reason=None, delayed_reason=None)
     )
-    return bool(session.execute(statement).rowcount)
+    return bool(change_rows(session, statement))
 
 
-def _select_schedules(session: Session, caller: Caller) -> Select[Any]:
-    query = _SCHEDULES.select().join(project, project.c.project_id == schedule.c.project_id)
+def _select_schedules(session: Session, caller: Caller) -> AnySelect:
+    query = _SCHEDULES.select().join(
+        Project, Project.project_id == models.schedules.Schedule.project_id
+    )
     if isinstance(caller, Administrator):
         caller.require(Permission.SCHEDULES_READ)
-        return query.where(schedule.c.tenant_id == caller.tenant_id)
-    own = query.where(schedule.c.created_by == caller.public_id)
+        return query.where(models.schedules.Schedule.tenant_id == caller.tenant_id)
+    own = query.where(models.schedules.Schedule.created_by == caller.public_id)
     if caller.has(TenantScope.EVENTS_READ):
         return own
     in_token = caller.allowed_projects(ScopeAction.PUBLISH) + caller.allowed_projects(
         ScopeAction.READ
     )
     left_out = set(list_publishable_projects(session, caller)) - {p.slug for p in in_token}
-    return own.where(project.c.slug.not_in(sorted(left_out)))
+    return own.where(Project.slug.not_in(sorted(left_out)))

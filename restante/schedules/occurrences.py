@@ -19,6 +19,7 @@ from functools import cache, partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import Row, bindparam, select, update
+from sqlalchemy.orm import Session
 
 from restante import errors
 from restante.accounts.offboarding import CREATOR_INACTIVE
@@ -28,12 +29,12 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.titles import make_title
 from restante.instrumentation import EngineMetric, record_metric
+from restante.models.schedules import Schedule
 from restante.schedules.cron import Recurrence
 from restante.schedules.manage import load_creator, record_change
 from restante.schedules.template import load_template
-from restante.session import Session
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
-from restante.storage.tables.schedules import schedule
+from restante.storage.loading import change_rows
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction, retry_count
 
@@ -88,7 +89,7 @@ def list_due(
     room = 0
     query = _FIRST_ATTEMPTS
     if skip_tenants:
-        query = query.where(schedule.c.tenant_id.not_in(skip_tenants))
+        query = query.where(Schedule.tenant_id.not_in(skip_tenants))
     rows = session.execute(query, values).all()
     counts = Counter(row.tenant_id for row in rows)
     owners = {t: t if count > MAX_SHARED_OCCURRENCES else b"" for t, count in counts.items()}
@@ -150,13 +151,13 @@ def record_failure(session: Session, occurrence: Occurrence, error: Exception) -
         statement = _UPDATE_UNCHANGED.values(
             next_at=None, due_at=None, paused_reason=reason, delayed_reason=None
         )
-        if session.execute(statement, _identify(occurrence)).rowcount:
+        if change_rows(session, statement, _identify(occurrence)):
             _record_pause(session, occurrence, reason)
         return
     now = database_now(session)
     delay = min(max((now - occurrence.next_at) / 4, MIN_RETRY_DELAY), MAX_RETRY_DELAY)
     statement = _UPDATE_UNCHANGED.values(due_at=now + delay, delayed_reason=reason)
-    if session.execute(statement, _identify(occurrence)).rowcount:
+    if change_rows(session, statement, _identify(occurrence)):
         record_metric(session, EngineMetric.SCHEDULE_TRIED, "delayed")
 
 
@@ -166,8 +167,10 @@ def correct_schedules(session: Session, after: bytes, limit: int) -> tuple[int, 
     Returns:
         The number of corrected schedules, and the next `after`, which is empty after the last one.
     """
-    query = select(*schedule.c[(*Occurrence._fields, "cron", "timezone", "last_published_at")])
-    query = query.where(schedule.c.schedule_id > after).order_by(schedule.c.schedule_id)
+    query = select(
+        *Schedule.__table__.c[(*Occurrence._fields, "cron", "timezone", "last_published_at")]
+    )
+    query = query.where(Schedule.schedule_id > after).order_by(Schedule.schedule_id)
     rows = session.execute(query.limit(limit)).all()
     now, corrected = database_now(session), 0
     for row in [row for row in rows if row.due_at and row.due_at > now + CLOCK_TOLERANCE]:
@@ -176,7 +179,7 @@ def correct_schedules(session: Session, after: bytes, limit: int) -> tuple[int, 
         if row.due_at > next_at + MAX_RETRY_DELAY:
             due_at = max(next_at, now + REWIND_DELAY)
             statement = _UPDATE_UNCHANGED.values(next_at=next_at, due_at=due_at)
-            corrected += session.execute(statement, _identify(Occurrence(*row[:4]))).rowcount
+            corrected += change_rows(session, statement, _identify(Occurrence(*row[:4])))
     return corrected, rows[-1].schedule_id if len(rows) == limit else b""
 
 
@@ -200,7 +203,9 @@ def _load_unchanged(
     session: Session, occurrences: Sequence[Occurrence]
 ) -> dict[Occurrence, Row[Any]]:
     """Return the schedule of each occurrence that nothing has changed, in ascending order."""
-    query = select(schedule).where(schedule.c.schedule_id.in_([o.schedule_id for o in occurrences]))
+    query = select(Schedule.__table__).where(
+        Schedule.schedule_id.in_([o.schedule_id for o in occurrences])
+    )
     current = {
         Occurrence(row.schedule_id, row.tenant_id, row.next_at, row.due_at): row
         for row in session.execute(query)
@@ -235,7 +240,7 @@ def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:
             "delayed_reason": None,
         }
         changes.append(_identify(occurrence) | values)
-    if session.execute(_UPDATE_UNCHANGED, changes).rowcount != len(changes):
+    if change_rows(session, _UPDATE_UNCHANGED, changes) != len(changes):
         raise RetryTransaction
     record_metric(session, EngineMetric.SCHEDULE_TRIED, "published", count=len(rows))
     lags = [(now - occurrence.next_at).total_seconds() for occurrence in rows]
@@ -299,13 +304,13 @@ def _identify(occurrence: Occurrence) -> dict[str, Any]:
 
 
 _DUE = (
-    select(*(schedule.c[name] for name in Occurrence._fields), schedule.c.occurrence_bytes)
-    .where(schedule.c.due_at <= bindparam("now"), not_suspended(schedule))
-    .order_by(schedule.c.due_at)
+    select(*(Schedule.__table__.c[name] for name in Occurrence._fields), Schedule.occurrence_bytes)
+    .where(Schedule.due_at <= bindparam("now"), not_suspended(Schedule))
+    .order_by(Schedule.due_at)
     .limit(bindparam("max_rows"))
 )
-_FIRST_ATTEMPTS = _DUE.where(schedule.c.delayed_reason.is_(None))
-_RETRIES = _DUE.where(schedule.c.delayed_reason.is_not(None))
-_UPDATE_UNCHANGED = update(schedule).filter_by(
+_FIRST_ATTEMPTS = _DUE.where(Schedule.delayed_reason.is_(None))
+_RETRIES = _DUE.where(Schedule.delayed_reason.is_not(None))
+_UPDATE_UNCHANGED = update(Schedule).filter_by(
     schedule_id=bindparam("id"), next_at=bindparam("seen_next_at"), due_at=bindparam("seen_due_at")
 )

@@ -13,13 +13,14 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import delete, func, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.ids import Prefix, encode_id
+from restante.models.sources import Source, SourceCount
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.sources import source, source_count
+from restante.storage.loading import change_rows, insert_many
 
 MAX_DETAIL_CHARACTERS = 500
 
@@ -57,8 +58,9 @@ class OutcomeCount:
 
 def create_counts(session: Session, source_id: bytes) -> None:
     """Start a new source's counts at zero."""
-    session.insert_many(
-        source_count,
+    insert_many(
+        session,
+        SourceCount,
         [{"source_id": source_id, "outcome": outcome.value} for outcome in sorted(Outcome)],
     )
 
@@ -67,16 +69,17 @@ def add_count(
     session: Session, source_id: bytes, outcome: Outcome, detail: str, deliveries: int = 1
 ) -> bool:
     """Add to one count. Returns False if the source has been deleted."""
-    result = session.execute(
-        update(source_count)
+    result = change_rows(
+        session,
+        update(SourceCount)
         .filter_by(source_id=source_id, outcome=outcome.value)
         .values(
-            deliveries=source_count.c.deliveries + deliveries,
+            deliveries=SourceCount.deliveries + deliveries,
             last_at=database_now(session),
             last_detail=detail[:MAX_DETAIL_CHARACTERS],
-        )
+        ),
     )
-    return bool(result.rowcount)
+    return bool(result)
 
 
 def load_counts(
@@ -86,7 +89,7 @@ def load_counts(
     counts: dict[bytes, dict[Outcome, OutcomeCount]] = defaultdict(
         lambda: dict.fromkeys(Outcome, OutcomeCount())
     )
-    query = select(source_count).where(source_count.c.source_id.in_(list(source_ids)))
+    query = select(SourceCount.__table__).where(SourceCount.source_id.in_(list(source_ids)))
     for row in session.execute(query):
         count = OutcomeCount(row.deliveries, row.last_at, row.last_detail)
         counts[row.source_id][Outcome(row.outcome)] = count
@@ -95,7 +98,7 @@ def load_counts(
 
 def delete_counts(session: Session, source_id: bytes) -> None:
     """Delete a source's counts."""
-    session.execute(delete(source_count).where(source_count.c.source_id == source_id))
+    session.execute(delete(SourceCount).where(SourceCount.source_id == source_id))
 
 
 REFUSAL_WINDOW = timedelta(hours=24)
@@ -117,20 +120,20 @@ def list_refusing_sources(
     """Return up to `limit` sources with a refusal in `REFUSAL_WINDOW`, latest refusal first."""
     administrator.require(Permission.SOURCES_READ)
     refused_at = (
-        select(func.max(source_count.c.last_at))
+        select(func.max(SourceCount.last_at))
         .where(
-            source_count.c.source_id == source.c.source_id,
-            source_count.c.outcome.in_([outcome.value for outcome in REFUSALS]),
+            SourceCount.source_id == Source.source_id,
+            SourceCount.outcome.in_([outcome.value for outcome in REFUSALS]),
         )
         .scalar_subquery()
     )
     rows = session.execute(
-        select(source.c.source_id, source.c.name, refused_at.label("refused_at"))
+        select(Source.source_id, Source.name, refused_at.label("refused_at"))
         .where(
-            source.c.tenant_id == administrator.tenant_id,
+            Source.tenant_id == administrator.tenant_id,
             refused_at > database_now(session) - REFUSAL_WINDOW,
         )
-        .order_by(refused_at.desc(), source.c.name)
+        .order_by(refused_at.desc(), Source.name)
         .limit(limit)
     )
     return [

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox.deliver_now import deliver_scheduled
@@ -23,10 +24,9 @@ from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import State
+from restante.models.inbox import EventRun, InboxEvent
 from restante.permissions.principal import Principal
-from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.tables.inbox import agent_inbox, event_run
 
 MAX_DELIVERIES, MIN_ROUNDS, MAX_DELAYS = 50, 10, 2
 ECHO_SECONDS = 900
@@ -132,11 +132,17 @@ def publish_unless_looping(
 
 def _count_runs(session: Session, chain: _Chain, now: datetime) -> bool:
     """Update the chain's open events and its last run. Return whether a new run has started."""
-    columns = agent_inbox.c["event_id", "state", "claimed_at", "first_claimed_at", "finished_at"]
+    columns = (
+        InboxEvent.event_id,
+        InboxEvent.state,
+        InboxEvent.claimed_at,
+        InboxEvent.first_claimed_at,
+        InboxEvent.finished_at,
+    )
     found = session.execute(
-        select_by_event_id(*columns, event_run.c.report)
-        .outerjoin_from(agent_inbox, event_run, event_run.c.event_id == agent_inbox.c.event_id)
-        .where(agent_inbox.c.event_id.in_(list(map(bytes.fromhex, chain.events))))
+        select_by_event_id(*columns, EventRun.report)
+        .outerjoin_from(InboxEvent, EventRun, EventRun.event_id == InboxEvent.event_id)
+        .where(InboxEvent.event_id.in_(list(map(bytes.fromhex, chain.events))))
     )
     rows, has_new_run = {row.event_id.hex(): row for row in found}, False
     if not chain.delayed_until:  # The missing events have been archived or cancelled.

@@ -12,18 +12,20 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
 
-from restante import errors
+from restante import errors, models
 from restante.accounts import caps
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
+from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.inbox.publishing.recipients import load_recipients
+from restante.models.accounts import Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
 from restante.sources import counts
 from restante.sources import secrets as source_secrets
 from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
@@ -31,11 +33,8 @@ from restante.sources.places import check_header, check_place, check_pointer
 from restante.sources.schemes import Scheme
 from restante.sources.type_filter import encode_patterns
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import project as project_table
-from restante.storage.tables.sources import source
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import retry_on_duplicate
 
@@ -87,8 +86,8 @@ class Source:
         return f"{public_url.rstrip('/')}/in/{self.public_id}"
 
 
-_SOURCES = RowLoader(Source, source, project=project_table.c.slug)
-_SELECT = _SOURCES.select().join(project_table, project_table.c.project_id == source.c.project_id)
+_SOURCES = RowLoader(Source, models.sources.Source.__table__, project=Project.slug)
+_SELECT = _SOURCES.select().join(Project, Project.project_id == models.sources.Source.project_id)
 
 _PLACES = ("type_from", "id_from", "title_from")
 _OPTIONAL_SETTINGS: Mapping[str, Callable[[str, Any], Any]] = {
@@ -179,10 +178,12 @@ def create_source(
     caps.lock_tenant_row(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
     _check_places(scheme, values)
-    caps.SOURCES.reserve(session, admin.tenant_id, source)
+    caps.SOURCES.reserve(session, admin.tenant_id, models.sources.Source.__table__)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
     with retry_on_duplicate():  # The next attempt finds that the name is taken.
-        session.insert(source, created_at=now, updated_at=now, **values)
+        session.execute(
+            insert(models.sources.Source).values(created_at=now, updated_at=now, **values)
+        )
     if secret is not None:
         secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)
@@ -236,7 +237,9 @@ def update_source(
         source_secrets.delete_secrets(session, current.id, keep_current=True)
         changed.append("old secrets revoked")
     if changed:
-        statement = update(source).where(source.c.source_id == current.id)
+        statement = update(models.sources.Source).where(
+            models.sources.Source.source_id == current.id
+        )
         with retry_on_duplicate():  # The next attempt finds that the name is taken.
             session.execute(statement.values(updated_at=now, **values))
         admin.record(session, Action.SOURCE_UPDATE, current.public_id, reason=", ".join(changed))
@@ -247,7 +250,9 @@ def delete_source(session: Session, admin: Administrator, public_id: str) -> Non
     """Delete a source with its secrets and counts, or raise NotFound. Its events are kept."""
     admin.require(Permission.SOURCES_WRITE)
     current = _find_source(session, admin, public_id, locked=True)
-    session.execute(delete(source).where(source.c.source_id == current.id))
+    session.execute(
+        delete(models.sources.Source).where(models.sources.Source.source_id == current.id)
+    )
     source_secrets.delete_secrets(session, current.id)
     counts.delete_counts(session, current.id)
     admin.record(session, Action.SOURCE_DELETE, current.public_id, reason=current.name)
@@ -264,7 +269,9 @@ def get_source(
 def find_source_by_name(session: Session, admin: Administrator, name: str) -> SourceDetails | None:
     """Return the tenant's source with this name, or None."""
     admin.require(Permission.SOURCES_READ)
-    query = _SELECT.where(source.c.tenant_id == admin.tenant_id, source.c.name == name)
+    query = _SELECT.where(
+        models.sources.Source.tenant_id == admin.tenant_id, models.sources.Source.name == name
+    )
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     found = [each for each in _SOURCES.all(session, query) if each.name == name]
     return _load_details(session, found)[0] if found else None
@@ -276,15 +283,17 @@ def list_sources(
     """Return a page of the tenant's sources, sorted by name."""
     admin.require(Permission.SOURCES_READ)
     list_key = ("sources", admin.tenant_id.hex())
-    query = _SELECT.where(source.c.tenant_id == admin.tenant_id)
-    page = fetch_page(session, query, list_key, by=source.c.name, limit=limit, token=token)
+    query = _SELECT.where(models.sources.Source.tenant_id == admin.tenant_id)
+    page = fetch_page(
+        session, query, list_key, by=models.sources.Source.name, limit=limit, token=token
+    )
     return Page(_load_details(session, page.map(_SOURCES.build).items), page.next_token)
 
 
 def load_receiving_source(session: Session, source_id: bytes) -> Source:
     """Return the source that a delivery is addressed to. Raises NotFound or TenantSuspended."""
-    query = _SELECT.add_columns(not_suspended(source).label("may_receive"))
-    row = fetch_one(session, query.where(source.c.source_id == source_id))
+    query = _SELECT.add_columns(not_suspended(models.sources.Source).label("may_receive"))
+    row = fetch_one(session, query.where(models.sources.Source.source_id == source_id))
     if not row.may_receive:
         raise errors.TenantSuspended
     return _SOURCES.build(row)
@@ -307,9 +316,14 @@ def _require_write_and_publish(admin: Administrator) -> None:
 
 def _find_source(session: Session, admin: Administrator, public_id: str, *, locked: bool) -> Source:
     source_id = decode_id(Prefix.SOURCE, public_id)
-    is_source = source.c.source_id == source_id, source.c.tenant_id == admin.tenant_id
+    is_source = (
+        models.sources.Source.source_id == source_id,
+        models.sources.Source.tenant_id == admin.tenant_id,
+    )
     if locked:
-        fetch_one(session, select(source.c.source_id).where(*is_source).with_for_update())
+        fetch_one(
+            session, select(models.sources.Source.source_id).where(*is_source).with_for_update()
+        )
     return _SOURCES.one(session, _SELECT.where(*is_source))
 
 
@@ -367,7 +381,9 @@ def _check_places(scheme: Scheme, values: Mapping[str, Any]) -> None:
 
 
 def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, name: str) -> str:
-    query = select(source.c.source_id).filter_by(tenant_id=tenant_id, name=check_name(name))
+    query = select(models.sources.Source.source_id).filter_by(
+        tenant_id=tenant_id, name=check_name(name)
+    )
     if session.scalar(query) not in (None, source_id):
         raise errors.ValidationFailed.at(
             "/name", f"must be unique, but an inbound webhook is already named {name}"

@@ -15,9 +15,11 @@ from datetime import datetime
 from hashlib import sha256
 
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
+from restante.ids import Prefix, parse_id
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.idempotency import (
     lock_value,
@@ -30,7 +32,6 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.session import Session
 from restante.sources import loops
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
@@ -41,7 +42,6 @@ from restante.sources.schemes import Scheme, SignatureCheck
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
 from restante.sources.type_filter import matches
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.ids import Prefix, parse_id
 from restante.storage.transaction import RetryTransaction
 
 REPEAT_SECONDS = 300

@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.orm import Session
 
 from restante.auth.rate_limits import RateLimiter
 from restante.errors import RateLimited, RestanteError
-from restante.session import Session
 from restante.sources.counts import Outcome, add_count
 from restante.storage.transaction import Database
 

@@ -11,14 +11,14 @@ from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from secrets import compare_digest, token_bytes
 
-from sqlalchemy import delete, func, or_, select, update
+from sqlalchemy import delete, func, insert, or_, select, update
+from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
-from restante.session import Session
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.sources import SourceSecret
 from restante.sources.schemes import Scheme
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.sources import source_secret
 
 ENCRYPTION_PURPOSE = "source-secrets"
 MAX_SECRET_LENGTH = 512
@@ -93,22 +93,24 @@ class SourceSecrets:
         Setting the current secret again changes nothing, so retries cannot push out an old one.
         """
         secret_id = new_id()
-        of_source = source_secret.c.source_id == source_id
-        is_current = of_source & source_secret.c.expires_at.is_(None)
-        row = session.execute(select(source_secret).where(is_current)).first()
+        of_source = SourceSecret.source_id == source_id
+        is_current = of_source & SourceSecret.expires_at.is_(None)
+        row = session.execute(select(SourceSecret.__table__).where(is_current)).first()
         current = None if row is None else self._decrypt(row.secret_id, row.secret_encrypted)
         if current is not None and compare_digest(current.encode(), secret.encode()):
             return
         session.execute(
-            update(source_secret).where(is_current).values(expires_at=now + ROTATION_OVERLAP)
+            update(SourceSecret).where(is_current).values(expires_at=now + ROTATION_OVERLAP)
         )
-        old = select(source_secret.c.secret_id).where(of_source)
-        newest_first = session.scalars(old.order_by(source_secret.c.expires_at.desc())).all()
+        old = select(SourceSecret.secret_id).where(of_source)
+        newest_first = session.scalars(old.order_by(SourceSecret.expires_at.desc())).all()
         if excess := newest_first[MAX_OLD_SECRETS:]:
-            session.execute(delete(source_secret).where(source_secret.c.secret_id.in_(excess)))
+            session.execute(delete(SourceSecret).where(SourceSecret.secret_id.in_(excess)))
         encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
-        session.insert(
-            source_secret, secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
+        session.execute(
+            insert(SourceSecret).values(
+                secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
+            )
         )
 
     def load_valid(self, session: Session, source_id: bytes, now: datetime) -> list[str]:
@@ -118,9 +120,9 @@ class SourceSecrets:
             DecryptionFailed: None of them can be decrypted. Setting a new secret repairs this.
         """
         rows = session.execute(
-            select(source_secret.c.secret_id, source_secret.c.secret_encrypted).where(
-                source_secret.c.source_id == source_id,
-                or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
+            select(SourceSecret.secret_id, SourceSecret.secret_encrypted).where(
+                SourceSecret.source_id == source_id,
+                or_(SourceSecret.expires_at.is_(None), SourceSecret.expires_at > now),
             )
         )
         decrypted = [self._decrypt(row.secret_id, row.secret_encrypted) for row in rows]
@@ -130,7 +132,7 @@ class SourceSecrets:
 
     def find_undecryptable(self, session: Session) -> list[str]:
         """Return the public ids of all sources whose current secret cannot be decrypted."""
-        query = select(source_secret).where(source_secret.c.expires_at.is_(None))
+        query = select(SourceSecret.__table__).where(SourceSecret.expires_at.is_(None))
         rows = session.execute(query)
         return [
             encode_id(Prefix.SOURCE, row.source_id)
@@ -150,21 +152,21 @@ def load_old_secret_expiries(
 ) -> dict[bytes, datetime | None]:
     """Return when the last replaced secret expires, or None, for each source that has a secret."""
     rows = session.execute(
-        select(source_secret.c.source_id, func.max(source_secret.c.expires_at).label("expires_at"))
+        select(SourceSecret.source_id, func.max(SourceSecret.expires_at).label("expires_at"))
         .where(
-            source_secret.c.source_id.in_(list(source_ids)),
-            or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
+            SourceSecret.source_id.in_(list(source_ids)),
+            or_(SourceSecret.expires_at.is_(None), SourceSecret.expires_at > now),
         )
-        .group_by(source_secret.c.source_id)
+        .group_by(SourceSecret.source_id)
     )
     return {row.source_id: row.expires_at for row in rows}
 
 
 def delete_secrets(session: Session, source_id: bytes, *, keep_current: bool = False) -> None:
     """Delete a source's secrets."""
-    statement = delete(source_secret).where(source_secret.c.source_id == source_id)
+    statement = delete(SourceSecret).where(SourceSecret.source_id == source_id)
     if keep_current:
-        statement = statement.where(source_secret.c.expires_at.is_not(None))
+        statement = statement.where(SourceSecret.expires_at.is_not(None))
     session.execute(statement)
 
 

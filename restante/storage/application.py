@@ -14,36 +14,40 @@ from typing import Any
 from pymysql.constants import ER, SERVER_STATUS
 from sqlalchemy import Connection, orm
 from sqlalchemy.exc import DBAPIError, InvalidRequestError, UnboundExecutionError
+from sqlalchemy.orm import Session
 
 from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
-from restante.session import Session
+from restante.models.inbox import Inbox
 from restante.storage.clock import register_clock_functions
 from restante.storage.failures import error_code
 from restante.storage.mysql.application_marks import write_mark
-from restante.storage.session import OrmSession
-from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import (
     TransactionState,
     run_before_commit,
 )
 
-AnySession = orm.Session | orm.scoped_session[Any] | Session
+AnySession = Session | orm.scoped_session[Any]
 """An application's own session, or one of the server's."""
 
 _HAS_CLOCK = "restante_has_clock"
 
 
 class JoinedTransaction(Session):
-    """The session through which the engine works on an application's connection."""
+    """A session that publishes on an application's connection.
+
+    Statements go directly to the connection, so they never trigger the ORM hooks that an
+    application has set for all sessions. It therefore loads no objects.
+    """
 
     def __init__(self, connection: Connection, engine_context: EngineContext) -> None:
-        self.info = {EngineContext: engine_context, TransactionState: TransactionState()}
-        self._connection = connection
-
-    def connection(self) -> Connection:
-        """Return the application's connection."""
-        return self._connection
+        super().__init__(info={EngineContext: engine_context, TransactionState: TransactionState()})
+        vars(self).update(
+            connection=lambda: connection,
+            execute=connection.execute,
+            scalar=connection.scalar,
+            scalars=connection.scalars,
+        )
 
 
 def join_transaction(session: AnySession) -> Session:
@@ -57,14 +61,14 @@ def join_transaction(session: AnySession) -> Session:
         UnsupportedSession: `session` is not a synchronous SQLAlchemy session on PyMySQL or sqlite3,
             or has no bind for Restante's tables.
     """
-    if isinstance(session, Session):
-        return session
     session = _check_session(session)
+    if TransactionState in session.info:
+        return session
     connection = _connection_of(session)
     if connection.dialect.name == "sqlite" and _HAS_CLOCK not in connection.info:
         register_clock_functions(connection.connection.dbapi_connection)
         connection.info[_HAS_CLOCK] = True
-    return JoinedTransaction(connection, context(OrmSession(session)))
+    return JoinedTransaction(connection, context(session))
 
 
 @contextmanager
@@ -76,10 +80,11 @@ def write_in_transaction(session: AnySession) -> Iterator[Session]:
     Raises:
         UnsupportedSession: As for `join_transaction`, or the connection is in autocommit mode.
     """
-    if isinstance(session, Session):
+    session = _check_session(session)
+    if TransactionState in session.info:
         yield session
         return
-    _flush(_check_session(session))
+    _flush(session)
     joined = join_transaction(session)
     connection = joined.connection()
     driver: Any = connection.connection.dbapi_connection
@@ -145,7 +150,7 @@ def _check_session(session: object) -> orm.Session:
 
 def _connection_of(session: orm.Session) -> Connection:
     try:
-        bind = session.get_bind(clause=inbox)
+        bind = session.get_bind(clause=Inbox.__table__)
     except UnboundExecutionError:
         raise UnsupportedSession(
             "The session has no default bind for Restante's tables: create it with bind= set to "

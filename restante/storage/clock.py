@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import select
 from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.orm import Session
 from sqlalchemy.sql.expression import FunctionElement
 
 from restante.context import context
-from restante.session import Session
+from restante.models.types import Instant
 from restante.storage.statements import CompiledStatement
-from restante.storage.types import Instant
 
 CLOCK_TOLERANCE = timedelta(minutes=5)
 """If the clock steps back by less than this, work waits for it and stored times are not corrected."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Column, Select, func, select
+from sqlalchemy import func, select
+from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.session import Session
+from restante.models.inbox import LeaseEntry
+from restante.models.policies import POLICIES
+from restante.models.types import AnySelect
 from restante.storage.clock import clock_offset, utc_now
-from restante.storage.tables.inbox import lease_entry
-from restante.storage.tables.policies import POLICIES
 from restante.storage.tenant_status import not_suspended
 
 
@@ -21,12 +22,12 @@ class DueQuery:
     policy stops work for suspended tenants, their rows are skipped. So are times up to `after`.
     """
 
-    def __init__(self, *columns: Column[Any], after: datetime | None = None) -> None:
+    def __init__(self, *columns: QueryableAttribute[Any], after: datetime | None = None) -> None:
         self._columns = columns
         earliest = (_select_earliest(column, after).scalar_subquery() for column in columns)
         self._query = select(utc_now(), *earliest)
 
-    def load_ages(self, session: Session) -> dict[Column[Any], timedelta]:
+    def load_ages(self, session: Session) -> dict[QueryableAttribute[Any], timedelta]:
         """Return the age of each column's earliest time, if any. A future time has a negative age."""
         now, *times = session.execute(self._query).one()
         now += clock_offset(session)
@@ -38,12 +39,13 @@ class DueQuery:
         return min((at for at in times if at and at <= now + clock_offset(session)), default=None)
 
 
-def _select_earliest(column: Column[Any], after: datetime | None) -> Select[Any]:
-    if column is lease_entry.c.due_at:  # It has no index, so read the first lease of each inbox.
-        firsts = select(func.min(column).label("at")).group_by(lease_entry.c.recipient_id)
+def _select_earliest(column: QueryableAttribute[Any], after: datetime | None) -> AnySelect:
+    if column is LeaseEntry.due_at:  # It has no index, so read the first lease of each inbox.
+        firsts = select(func.min(column).label("at")).group_by(LeaseEntry.recipient_id)
         return select(func.min(firsts.subquery().c.at))
     later = [] if after is None else [column > after]
-    if not POLICIES[column.table].suspends:
+    model: Any = column.class_
+    if not POLICIES[model.__table__].suspends:
         return select(func.min(column)).where(*later)
-    rows = select(column).where(column.is_not(None), not_suspended(column.table), *later)
+    rows = select(column).where(column.is_not(None), not_suspended(model), *later)
     return rows.order_by(column).limit(1)

@@ -18,8 +18,9 @@ from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
+from sqlalchemy.orm import Session
+
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
-from restante.session import Session
 from restante.storage.transaction import MAX_POSTPONED_SECONDS, Database
 
 log = logging.getLogger("restante.storage")
@@ -108,7 +109,9 @@ class GroupCommitter:
                 (operation, outcome.waits_for, partition), _Waiter(request, size)
             )
         if outcome is _RUN_ALONE:
-            (outcome,) = self.database.run(lambda session: operation(session, [request]))
+            (outcome,) = self.database.run(
+                lambda session: operation(session, [request]), delivery=True
+            )
         if isinstance(outcome, RestanteError):
             raise outcome
         result: Result = outcome
@@ -169,7 +172,9 @@ class GroupCommitter:
         operation, waits_for, _ = queue_id
         try:
             return self.database.run(
-                lambda session: operation(session, requests), wait=waits_for is not None
+                lambda session: operation(session, requests),
+                delivery=True,
+                wait=waits_for is not None,
             )
         except (Overloaded, OutcomeUnknown) as error:
             return [type(error)() for _ in requests]

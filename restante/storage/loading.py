@@ -7,23 +7,36 @@ enums belong to higher layers, and copies and migrations need the values as they
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
 from functools import partial
 from types import NoneType, UnionType
-from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Generic, TypeVar, cast, get_args, get_origin, get_type_hints
 
-from sqlalchemy import ColumnElement, Row, Select, SelectBase, Table, func, select, type_coerce
+from sqlalchemy import (
+    ColumnElement,
+    CursorResult,
+    Row,
+    Select,
+    SelectBase,
+    Table,
+    UpdateBase,
+    func,
+    insert,
+    select,
+    type_coerce,
+)
+from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.types import ConvertedType
+from restante.ids import Prefix, encode_id
+from restante.models import Model
+from restante.models.types import AnySelect, ConvertedType
 
 T = TypeVar("T")
 
 
-def fetch_one(session: Session, query: Select[Any]) -> Row[Any]:
+def fetch_one(session: Session, query: AnySelect) -> Row[Any]:
     """Return the first row of a query, or raise NotFound."""
     row = session.execute(query).first()
     if row is None:
@@ -35,6 +48,25 @@ def count_rows(session: Session, query: SelectBase) -> int:
     """Count the rows of a query. Give the query a limit to bound the cost."""
     count = select(func.count()).select_from(query.subquery())
     return session.execute(count).scalar_one()
+
+
+def get_or_raise(session: Session, query: Select[T]) -> T:
+    """Return the first object of a query, or raise NotFound."""
+    found = session.scalar(query)
+    if found is None:
+        raise NotFound
+    return found
+
+
+def change_rows(session: Session, statement: UpdateBase, parameters: Any = None) -> int:
+    """Run an INSERT, UPDATE or DELETE, and return the number of rows that it matched."""
+    return cast("CursorResult[Any]", session.execute(statement, parameters)).rowcount
+
+
+def insert_many(session: Session, model: type[Model], rows: Iterable[Mapping[str, Any]]) -> None:
+    """Insert rows that all have the same columns. Without rows, nothing is sent."""
+    if parameters := list(rows):
+        session.execute(insert(model), parameters)
 
 
 class RowLoader(Generic[T]):
@@ -53,7 +85,7 @@ class RowLoader(Generic[T]):
         **others: The column or expression of each field that is read differently.
     """
 
-    def __init__(self, cls: type[T], table: Table, /, **others: ColumnElement[Any]) -> None:
+    def __init__(self, cls: type[T], table: Table, /, **others: Any) -> None:
         self.cls, self._table = cls, table
         annotations = get_type_hints(cls)
         in_table = dict(table.c.items())
@@ -64,7 +96,7 @@ class RowLoader(Generic[T]):
             _convert_to(annotations[name], column).label(name) for name, column in by_field.items()
         ]
 
-    def select(self, *extra_columns: ColumnElement[Any]) -> Select[Any]:
+    def select(self, *extra_columns: Any) -> AnySelect:
         """Return a query for the fields. The caller joins any other tables that they come from."""
         return select(*self.columns, *extra_columns).select_from(self._table)
 
@@ -73,28 +105,28 @@ class RowLoader(Generic[T]):
         stored = row._asdict()
         return self.cls(**{column.name: stored[column.name] for column in self.columns}, **values)
 
-    def all(self, session: Session, query: Select[Any]) -> list[T]:
+    def all(self, session: Session, query: AnySelect) -> list[T]:
         """Return all results of a query."""
         return [self.build(row) for row in session.execute(query)]
 
-    def first(self, session: Session, query: Select[Any]) -> T | None:
+    def first(self, session: Session, query: AnySelect) -> T | None:
         """Return the first result of a query, or None."""
         row = session.execute(query).first()
         return None if row is None else self.build(row)
 
-    def one(self, session: Session, query: Select[Any]) -> T:
+    def one(self, session: Session, query: AnySelect) -> T:
         """Return the first result of a query, or raise NotFound."""
         return self.build(fetch_one(session, query))
 
 
 def converted(
-    column: ColumnElement[Any], convert: Callable[[Any], Any], *, if_null: Any = None
+    column: Any, convert: Callable[[Any], Any], *, if_null: Any = None
 ) -> ColumnElement[Any]:
     """Return a text or binary column for a `RowLoader`, with `convert` applied to its values."""
     return type_coerce(column, ConvertedType(convert, if_null))
 
 
-def as_public_id(column: ColumnElement[Any], prefix: Prefix) -> ColumnElement[Any]:
+def as_public_id(column: Any, prefix: Prefix) -> ColumnElement[Any]:
     """Return an id column for a `RowLoader`, with values such as `evt_…`."""
     return converted(column, partial(encode_id, prefix))
 

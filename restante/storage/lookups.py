@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import inbox
+from restante.models.accounts import Client
+from restante.models.inbox import Inbox
 
-_TENANT_IDS = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
-    inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
+_TENANT_IDS = select(Inbox.recipient_id, Inbox.tenant_id).where(
+    Inbox.recipient_id.in_(bindparam("recipients", expanding=True))
 )
 
 
@@ -23,5 +23,5 @@ def find_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[by
 
 def lock_principal(session: Session, principal_id: bytes) -> None:
     """Lock an agent or a service until the transaction ends."""
-    query = select(principal.c.principal_id).filter_by(principal_id=principal_id)
+    query = select(Client.principal_id).filter_by(principal_id=principal_id)
     session.execute(query.with_for_update())

@@ -14,7 +14,7 @@ from pathlib import Path
 from sqlalchemy import Connection, Engine, column, inspect, select, table
 
 from restante.errors import RestanteError
-from restante.storage.tables import metadata
+from restante.models import metadata
 from restante.storage.upgrade import JOURNAL_TABLE, find_lock_holder
 
 VERSION_TABLE = "restante_alembic_version"

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.tables.inbox import inbox
+from restante.models.inbox import Inbox
 
 SKIP_SIZE = 2**20
 """A restore raises the counters of inboxes and ordering keys by a multiple of this."""
@@ -72,7 +72,7 @@ class Numbering:
 
 def load_numbering(session: Session, recipient_id: bytes) -> Numbering:
     """Return the sequence numbers that an inbox has used."""
-    query = select(inbox.c.head, inbox.c.skips).filter_by(recipient_id=recipient_id)
+    query = select(Inbox.head, Inbox.skips).filter_by(recipient_id=recipient_id)
     return Numbering(*session.execute(query).one())
 
 

@@ -12,11 +12,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import orjson
-from sqlalchemy import ColumnElement, Row, Select
+from sqlalchemy import Row
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.context import context
 from restante.errors import PageTokenInvalid
-from restante.session import Session
+from restante.models.types import AnySelect
 from restante.tokens import decode_base64url, encode_base64url
 
 T = TypeVar("T")
@@ -38,10 +39,10 @@ class Page(NamedTuple, Generic[T]):
 
 def fetch_page(
     session: Session,
-    query: Select[Any],
+    query: AnySelect,
     list_key: tuple[str, ...],
     *,
-    by: ColumnElement[Any],
+    by: QueryableAttribute[Any],
     limit: int,
     token: str | None,
     descending: bool = False,

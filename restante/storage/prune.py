@@ -5,18 +5,20 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Column, Select, Table, delete, select
+from sqlalchemy import delete, select
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.context import context
-from restante.session import Session
+from restante.models import Model
+from restante.models.policies import POLICIES
+from restante.models.types import AnySelect
 from restante.storage.clock import database_now
-from restante.storage.tables.policies import POLICIES
 from restante.storage.tenant_status import not_suspended
 
 BATCH_SIZE = 1_000
 
 
-def prune(session: Session, column: Column[Any], max_age: timedelta) -> int:
+def prune(session: Session, column: QueryableAttribute[Any], max_age: timedelta) -> int:
     """Delete about 1,000 rows whose indexed timestamp `column` is older than `max_age`.
 
     The rows of suspended tenants stay if the table's policy says so.
@@ -24,9 +26,9 @@ def prune(session: Session, column: Column[Any], max_age: timedelta) -> int:
     Returns:
         The number of rows deleted.
     """
-    table = column.table
+    model: Any = column.class_
     cutoff = database_now(session) - max_age
-    unless_suspended = [not_suspended(table)] if POLICIES[table].suspends else []
+    unless_suspended = [not_suspended(model)] if POLICIES[model.__table__].suspends else []
     # SQLite has no DELETE ... LIMIT, so delete up to the timestamp of the batch's last row.
     connection = session.connection()
     last = connection.execute(
@@ -37,17 +39,17 @@ def prune(session: Session, column: Column[Any], max_age: timedelta) -> int:
         .limit(1)
     ).scalar()
     condition = column < cutoff if last is None else column <= last
-    return connection.execute(delete(table).where(condition, *unless_suspended)).rowcount
+    return connection.execute(delete(model).where(condition, *unless_suspended)).rowcount
 
 
-def prune_by_id(session: Session, ids: Select[Any], *tables: Table) -> int:
+def prune_by_id(session: Session, ids: AnySelect, *models: type[Model]) -> int:
     """Delete the ids that a limited query selects from each table in turn, and return their number.
 
     Every table must have a column with the name of the selected one.
     """
     found, name = session.scalars(ids).all(), ids.selected_columns[0].name
-    for table in tables if found else ():
-        session.execute(delete(table).where(table.c[name].in_(found)))
+    for model in models if found else ():
+        session.execute(delete(model).where(model.__table__.c[name].in_(found)))
     return len(found)
 
 

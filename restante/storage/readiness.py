@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from sqlalchemy import false, update
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models.inbox import Inbox
 from restante.storage.mysql.batch import execute_batch
-from restante.storage.tables.inbox import inbox
 
-_EMPTY_UPDATE = update(inbox).where(false()).values(epoch=inbox.c.epoch)
+_EMPTY_UPDATE = update(Inbox).where(false()).values(epoch=Inbox.epoch)
 # The variables matter too, because an administrator's account can write despite read_only.
 _SERVER_CHECKS = (
     "SELECT @@read_only, @@innodb_read_only",
-    f"UPDATE {inbox.name} SET epoch = epoch WHERE FALSE",  # noqa: S608 - not user input
+    f"UPDATE {Inbox.__tablename__} SET epoch = epoch WHERE FALSE",  # noqa: S608 - not user input
 )
 
 

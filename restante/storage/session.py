@@ -1,130 +1,58 @@
-"""The two kinds of session in which the server runs its own transactions."""
+"""Set up SQLAlchemy's session, so that loaded objects are never stale and writes stay in order.
+
+- Nothing is flushed automatically, because that would change the order of locks. Call
+  `session.flush()` after changing an object. A statement before that raises `UnflushedChanges`.
+- Every query refreshes the objects that it returns, so a read under a lock sees the current row.
+- An UPDATE statement expires the loaded objects of its table.
+- Objects stay readable after the commit. They then have no session, and can run no query.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import Connection, Engine, orm
+from sqlalchemy import Update, event, inspect
+from sqlalchemy.orm import ORMExecuteState, Session, sessionmaker
 
-from restante.session import Session
-from restante.storage.mysql.batch import Row, StatementResult, execute_batch
-from restante.storage.mysql.commit_marks import changes_data, next_mark
+from restante.models import Model
 
-
-class FastSession(Session):
-    """A session on a pooled connection that can batch statements.
-
-    It does not create an ORM session, which saves about 100 µs per request.
-
-    A statement whose result is not needed yet can be deferred. It is then sent with the next statement,
-    or before the commit. Under load, a round trip costs more than most statements do.
-    """
-
-    def __init__(self, engine: Engine, info: Mapping[Any, Any]) -> None:
-        self.info = dict(info)
-        self._engine = engine
-        self._connection: Connection | None = None
-        self.marks_commit = False
-        """Whether to send a mark (see `commit_marks`) along with the first deferred change."""
-        self.mark: tuple[str, int] | None = None
-        """The connection id and number of that mark, once it has been written."""
-        self._deferred: list[tuple[str, Callable[[Sequence[Row]], None] | None]] = []
-
-    def connection(self) -> Connection:
-        """Send any deferred statements and return the connection, with its transaction begun."""
-        connection = self.connection_without_flush()
-        if self._deferred:
-            self.execute_batch()
-        return connection
-
-    def connection_without_flush(self) -> Connection:
-        """Return the connection without sending the deferred statements."""
-        connection = self._connection
-        if connection is None:
-            # Store the connection first, so that close() releases it even if begin() fails.
-            connection = self._connection = self._engine.connect()
-            connection.begin()
-        return connection
-
-    def defer(self, *statements: str) -> None:
-        """Queue statements to be sent with the next one."""
-        self._deferred += [(sql, None) for sql in statements]
-
-    def defer_read(self, statement: str, on_rows: Callable[[Sequence[Row]], None]) -> None:
-        """Queue a SELECT to be sent with the next statement.
-
-        `on_rows` runs before that statement's results are returned, and must not use the session.
-        The read stays queued until `on_rows` has returned. Code that catches an error of that
-        round trip therefore cannot get results or commit without it.
-        """
-        self._deferred.append((statement, on_rows))
-
-    def execute_batch(self, *statements: str) -> list[StatementResult]:
-        """Send the deferred statements and `statements` in one round trip.
-
-        Returns:
-            One result for each of `statements`. The results of deferred statements are discarded.
-        """
-        deferred, mark = self._deferred, self.mark
-        self._discard_writes()
-        queued = [sql for sql, _ in deferred]
-        if self.marks_commit and mark is None and any(map(changes_data, queued)):
-            mark, sql = next_mark(self.connection_without_flush().info)
-            queued.append(sql)
-        results = execute_batch(self.connection_without_flush(), [*queued, *statements])
-        self.mark = mark
-        for (_, on_rows), result in zip(deferred, results, strict=False):
-            if on_rows is not None:
-                on_rows(result.rows)
-        self._deferred.clear()
-        return results[len(queued) :]
-
-    def commit(self) -> None:
-        """Send any deferred statements and commit."""
-        if self._deferred:
-            self.execute_batch()
-        if self._connection is not None:
-            self._connection.commit()
-
-    def rollback(self) -> None:
-        """Discard any deferred writes and roll back."""
-        self._discard_writes()
-        self.mark = None
-        if self._connection is not None:
-            self._connection.rollback()
-
-    def close(self) -> None:
-        """Return the connection to the pool, rolling back uncommitted work."""
-        connection, self._connection = self._connection, None
-        self._deferred.clear()
-        if connection is not None:
-            connection.close()
-
-    def _discard_writes(self) -> None:
-        self._deferred = [(sql, on_rows) for sql, on_rows in self._deferred if on_rows]
+SESSION_OPTIONS: dict[str, Any] = {"autoflush": False, "expire_on_commit": False}
 
 
-class OrmSession(Session):
-    """A session in the transaction of an ORM session, such as Flask-SQLAlchemy's `db.session`."""
-
-    def __init__(self, session: orm.Session) -> None:
-        self.info = session.info
-        self.commit = session.commit
-        self.rollback = session.rollback
-        self.close = session.close
-        self._session = session
-
-    def connection(self) -> Connection:
-        return self._session.connection()
+class UnflushedChanges(RuntimeError):
+    """A statement would have overtaken or overwritten the changes of an object."""
 
 
-ServerSession = FastSession | OrmSession
-"""A session whose transaction the server commits or rolls back."""
+def guard_objects(sessions: Any) -> None:
+    """Apply this module's rules to a session class, a `sessionmaker` or a `scoped_session`."""
+    event.listen(sessions, "do_orm_execute", _prepare_statement)
 
 
-def get_connection(session: Session) -> Connection:
-    """Return the connection of any session, without sending deferred statements."""
-    if isinstance(session, FastSession):
-        return session.connection_without_flush()
-    return session.connection()
+def load_expired(session: Session) -> None:
+    """Read the columns that an UPDATE has expired or that the database has given a default."""
+    for instance in session.identity_map.values():
+        if expired := inspect(instance, raiseerr=True).expired_attributes:
+            session.refresh(instance, list(expired))
+
+
+def _prepare_statement(state: ORMExecuteState) -> None:
+    if state.is_column_load:
+        return
+    session = state.session
+    if changed := session.new or session.dirty or session.deleted:
+        raise UnflushedChanges(f"{list(changed)} changed. Call session.flush() before a statement.")
+    if state.is_select:
+        state.update_execution_options(populate_existing=True)
+        return
+    # Without RETURNING, synchronizing would add a SELECT to many statements.
+    strategy = "raw" if state.is_insert else "core_only"
+    state.update_execution_options(synchronize_session=False, dml_strategy=strategy)
+    if isinstance(state.statement, Update):
+        table = state.statement.entity_description["table"]
+        for instance in session.identity_map.values():
+            if isinstance(instance, Model) and instance.__table__ is table:
+                session.expire(instance, [c.name for c in table.columns if not c.primary_key])
+
+
+create_session: sessionmaker[Session] = sessionmaker(**SESSION_OPTIONS)
+guard_objects(create_session)

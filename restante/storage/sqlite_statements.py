@@ -8,9 +8,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import CompoundSelect, Connection, Select, UpdateBase
+from sqlalchemy import CompoundSelect, Connection, UpdateBase
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.exc import DBAPIError
+
+from restante.models.types import AnySelect
 
 IS_OWN = "restante_is_own"
 """The key in `Connection.info` that tells the server's connections from an application's."""
@@ -22,7 +24,7 @@ _LIST_PARAMETER = re.compile(r"__\[POSTCOMPILE_\w+\]")
 class SqliteStatement:
     """A Core statement that is compiled for SQLite, with the converters of its result columns."""
 
-    def __init__(self, core: Select[Any] | CompoundSelect[Any] | UpdateBase) -> None:
+    def __init__(self, core: AnySelect | CompoundSelect[Any] | UpdateBase) -> None:
         compiled: Any = core.compile(dialect=_DIALECT)
         self._template = _LIST_PARAMETER.sub("%s", compiled.string.replace("%", "%%"))
         self._parameters = [(name, compiled.binds[name]) for name in compiled.positiontup]

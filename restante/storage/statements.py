@@ -11,13 +11,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, overload
 
-from sqlalchemy import CompoundSelect, Connection, Select, Table, TypeDecorator, UpdateBase
+from sqlalchemy import CompoundSelect, Connection, TypeDecorator, UpdateBase
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models import Model
+from restante.models.types import AnySelect
 from restante.storage import sqlite_statements
+from restante.storage.delivery_session import DeliverySession, get_connection
 from restante.storage.mysql import rendering
 from restante.storage.mysql.batch import StatementResult, execute_batch
-from restante.storage.session import FastSession, get_connection
 from restante.storage.transaction import retry_on_duplicate
 
 MAX_DELETE_KEYS = 500
@@ -45,16 +47,14 @@ class CompiledStatement(Generic[RowT_co]):
     @overload
     def __init__(
         self: CompiledStatement[tuple[Any, ...]],
-        core: Select[Any] | CompoundSelect[Any] | UpdateBase,
+        core: AnySelect | CompoundSelect[Any] | UpdateBase,
     ) -> None: ...
 
     @overload
-    def __init__(
-        self, core: Select[Any] | CompoundSelect[Any], row_type: type[RowT_co]
-    ) -> None: ...
+    def __init__(self, core: AnySelect | CompoundSelect[Any], row_type: type[RowT_co]) -> None: ...
 
     def __init__(
-        self, core: Select[Any] | CompoundSelect[Any] | UpdateBase, row_type: Any = None
+        self, core: AnySelect | CompoundSelect[Any] | UpdateBase, row_type: Any = None
     ) -> None:
         for column in core.exported_columns:
             if isinstance(column.type, TypeDecorator):
@@ -111,10 +111,10 @@ class CompiledStatement(Generic[RowT_co]):
     ) -> None:
         """Send a SELECT with the session's next statement, or at once if the session cannot defer.
 
-        `on_rows` receives the rows. See `FastSession.defer_read`.
+        `on_rows` receives the rows. See `DeliverySession.defer_read`.
         """
         connection = get_connection(session)
-        if isinstance(session, FastSession) and connection.dialect.name != "sqlite":
+        if isinstance(session, DeliverySession) and connection.dialect.name != "sqlite":
             session.defer_read(
                 self._render(connection, values),
                 lambda rows: on_rows(list(map(self._make_row, rows))),
@@ -137,7 +137,7 @@ class CompiledStatement(Generic[RowT_co]):
         CASE. The statement must end with its WHERE clause, and no row may match two sets.
         """
         connection = get_connection(session)
-        if connection.dialect.name == "sqlite" or not isinstance(session, FastSession):
+        if connection.dialect.name == "sqlite" or not isinstance(session, DeliverySession):
             for values in value_sets:
                 self.defer(session, values)
         else:
@@ -163,7 +163,8 @@ class CompiledStatement(Generic[RowT_co]):
 class BulkInsert:
     """A multi-row INSERT into some columns of a table, sent in as few statements as possible."""
 
-    def __init__(self, table: Table, *columns: str) -> None:
+    def __init__(self, model: type[Model], *columns: str) -> None:
+        table = model.__table__
         names = ", ".join(f"`{table.c[name].name}`" for name in columns)
         self._prefix = f"INSERT INTO {table.name} ({names}) VALUES "  # noqa: S608 - not user input
         self._sqlite = f"{self._prefix}({','.join('?' * len(columns))})"
@@ -195,7 +196,8 @@ class BulkDelete:
     The last column of the table's primary key must be an integer.
     """
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, model: type[Model]) -> None:
+        table = model.__table__
         self._table, self._columns = table.name, table.primary_key.columns.keys()
         where = " AND ".join(f"`{name}` = ?" for name in self._columns)
         self._sqlite = f"DELETE FROM {table.name} WHERE {where}"  # noqa: S608 - not user input
@@ -214,7 +216,7 @@ class BulkDelete:
 
 
 def _defer(session: Session, connection: Connection, statements: list[str]) -> None:
-    if isinstance(session, FastSession):
+    if isinstance(session, DeliverySession):
         session.defer(*statements)
     else:
         execute_batch(connection, statements)
@@ -223,6 +225,6 @@ def _defer(session: Session, connection: Connection, statements: list[str]) -> N
 def _execute(
     session: Session, connection: Connection, statements: list[str]
 ) -> list[StatementResult]:
-    if isinstance(session, FastSession):
+    if isinstance(session, DeliverySession):
         return session.execute_batch(*statements)
     return execute_batch(connection, statements)

@@ -6,10 +6,11 @@ from enum import StrEnum
 from functools import cache
 
 from sqlalchemy import ColumnElement, FromClause, Table, literal_column, select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.policies import POLICIES
+from restante.models import Model
+from restante.models.accounts import Tenant
+from restante.models.policies import POLICIES
 
 
 class TenantStatus(StrEnum):
@@ -22,24 +23,24 @@ class TenantStatus(StrEnum):
 
 def load_tenant_status(session: Session, tenant_id: bytes) -> TenantStatus | None:
     """Return a tenant's status, or None if the tenant does not exist."""
-    query = select(tenant.c.status).filter_by(tenant_id=tenant_id)
+    query = select(Tenant.status).filter_by(tenant_id=tenant_id)
     status = session.scalar(query)
     return None if status is None else TenantStatus(status)
 
 
 @cache
-def not_suspended(table: Table) -> ColumnElement[bool]:
+def not_suspended(model: type[Model]) -> ColumnElement[bool]:
     """Return the condition that a row of `table` does not belong to a suspended tenant.
 
     It costs one lookup by key for each table between the row and its tenant. These are scalar
     subqueries, which no optimiser turns into a join that would start from the tenants.
     """
-    return _is_suspended(table, table).is_not(True)
+    return _is_suspended(model.__table__, model.__table__).is_not(True)
 
 
 def _is_suspended(table: Table, rows: FromClause) -> ColumnElement[bool]:
     """Return an expression that is true, false, or NULL for a row without a tenant."""
-    if table is tenant:
+    if table is Tenant.__table__:
         return rows.c.status != literal_column(f"'{TenantStatus.ACTIVE}'")
     result: ColumnElement[bool] | None = None
     for owner in POLICIES[table].owners:

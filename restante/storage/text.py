@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from sqlalchemy import ColumnElement, func
+from sqlalchemy import ColumnElement, SQLColumnExpression, func
 
 
-def contains_text(column: ColumnElement[str], text: str) -> ColumnElement[bool]:
+def contains_text(column: SQLColumnExpression[str], text: str) -> ColumnElement[bool]:
     """Return the condition that a Unicode column contains `text`, ignoring case.
 
     It uses INSTR and not LIKE, so no character is a wildcard.

@@ -30,24 +30,24 @@ from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from pymysql import MySQLError
-from sqlalchemy import Engine, orm
+from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
+from sqlalchemy.orm import Session
+from sqlalchemy.orm.exc import StaleDataError
 
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
-from restante.session import Session
+from restante.storage.delivery_session import (
+    DeliverySession,
+    get_connection,
+)
 from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.mysql.batch import execute_batch
 from restante.storage.mysql.commit_marks import has_changes, next_mark
 from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
 from restante.storage.mysql.rewind import MarkMissing, RewindCheck, RewindDetector
-from restante.storage.session import (
-    FastSession,
-    OrmSession,
-    ServerSession,
-    get_connection,
-)
+from restante.storage.session import create_session, load_expired
 
 log = logging.getLogger("restante.storage")
 T = TypeVar("T")
@@ -226,6 +226,7 @@ class Database:
         gate: Returns a context manager that is held for as long as `run` needs a connection. Its
             value says whether the caller holds a turn, which other requests may be waiting for.
         on_postponed: Called before the caller waits for a locked inbox. It must give up the turn.
+        session_factory: Called with `bind` and `info` to create an empty session for each attempt.
     """
 
     def __init__(
@@ -238,7 +239,9 @@ class Database:
         marks_commits: bool = False,
         gate: Callable[[], AbstractContextManager[bool | None]] = nullcontext,
         on_postponed: Callable[[], None] = lambda: None,
+        session_factory: Callable[..., Session] = create_session,
     ) -> None:
+        self._create_session = session_factory
         self.engine = engine
         self.context = context or EngineContext()
         self.clock_offset = clock_offset
@@ -261,7 +264,7 @@ class Database:
         self,
         work: Callable[[Session], T],
         *,
-        open_session: Callable[..., orm.Session] | None = None,
+        delivery: bool = False,
         wait: bool = True,
     ) -> T:
         """Run `work` in one transaction, commit it, and return the result of `work`.
@@ -271,8 +274,7 @@ class Database:
 
         Args:
             work: The function to run. It must be safe to run again after a rollback.
-            open_session: Called as `open_session(info=...)` to create the session for each attempt.
-                The default session is a `FastSession`.
+            delivery: Whether `work` publishes, claims or settles, and so gets a `DeliverySession`.
             wait: If false, `work` runs once and may not wait for an inbox (see `may_wait`). An
                 error that would cause a retry is raised instead.
 
@@ -286,17 +288,17 @@ class Database:
             with self._gate() as has_turn:
                 if self._sqlite_lock is None:
                     result, session = self._run_with_retries(
-                        work, open_session, wait=wait, has_turn=bool(wait and has_turn)
+                        work, delivery=delivery, wait=wait, has_turn=bool(wait and has_turn)
                     )
                 elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
                     try:
-                        result, session = self._run_with_retries(work, open_session, wait=wait)
+                        result, session = self._run_with_retries(work, delivery=delivery, wait=wait)
                     finally:
                         self._sqlite_lock.release()
                 else:
                     raise Overloaded
         except InboxLocked as locked:
-            result, session = self._run_postponed(locked, work, open_session)
+            result, session = self._run_postponed(locked, work, delivery=delivery)
         _run_after_commit(session)
         return result
 
@@ -304,7 +306,8 @@ class Database:
         self,
         locked: InboxLocked,
         work: Callable[[Session], T],
-        open_session: Callable[..., orm.Session] | None,
+        *,
+        delivery: bool,
     ) -> tuple[T, Session]:
         """Run `work` when its inbox is free. Only the first in the inbox's queue has a connection."""
 
@@ -318,17 +321,21 @@ class Database:
             raise Overloaded from None
         try:
             with self._gate():
-                return self._run_with_retries(lock_and_work, open_session, wait=True)
+                return self._run_with_retries(lock_and_work, delivery=delivery, wait=True)
         finally:
             queue.release()
 
-    def new_session(self, retries: int = 0, *, wait: bool = True) -> FastSession:
-        """Return a new session for one attempt at a transaction."""
+    def new_session(
+        self, state: TransactionState | None = None, *, delivery: bool = False
+    ) -> Session:
+        """Return an empty session for one attempt at a transaction."""
         context = self.context
         if self.clock_offset:
             context = replace(context, clock_offset=self.clock_offset)
-        state = TransactionState(retries, may_wait=wait)
-        return FastSession(self.engine, {EngineContext: context, TransactionState: state})
+        info = {EngineContext: context, TransactionState: state or TransactionState()}
+        if delivery:
+            return DeliverySession(self.engine, info)
+        return self._create_session(bind=self.engine, info=info)
 
     def count_retry(self, error: DBAPIError, retries: int = 0) -> None:
         """Count and log a retry that `error` caused."""
@@ -341,23 +348,21 @@ class Database:
     def _run_with_retries(
         self,
         work: Callable[[Session], T],
-        open_session: Callable[..., orm.Session] | None,
         *,
+        delivery: bool,
         wait: bool,
         has_turn: bool = False,
     ) -> tuple[T, Session]:
         started_at = time.monotonic()
         retries = 0
         while True:
-            session: ServerSession = self.new_session(retries, wait=wait)
-            session.info[TransactionState].holds_turn = has_turn
-            if open_session is not None:
-                session = OrmSession(open_session(info=session.info))
+            state = TransactionState(retries, may_wait=wait, holds_turn=has_turn)
+            session = self.new_session(state, delivery=delivery)
             try:
                 result = self._run_and_commit(session, work)
             except PoolTimeout:
                 raise Overloaded from None
-            except RetryTransaction:
+            except (RetryTransaction, StaleDataError):  # A row was inserted or deleted meanwhile.
                 _roll_back(session)
                 if not wait:
                     raise
@@ -378,19 +383,21 @@ class Database:
                     session.close()
             return result, session
 
-    def _run_and_commit(self, session: ServerSession, work: Callable[[Session], T]) -> T:
+    def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
         check = None
         if self._rewind_detector is not None:
             # Wait for the connection first. Otherwise the check would lack the mark of its last
             # user, and this transaction's higher mark would hide the loss of that one.
             get_connection(session)
             check = self._rewind_detector.start_check()
-        if isinstance(session, FastSession):
+        if isinstance(session, DeliverySession):
             session.marks_commit = self._marks_commits
         try:
             if check:
                 _send_check(session, check)
             result = work(session)
+            session.flush()
+            load_expired(session)
             run_before_commit(session)
             mark = _ensure_mark(session) if self._marks_commits else None
             commit(session)
@@ -422,7 +429,7 @@ class Database:
         return retries + 1
 
 
-def _roll_back(session: ServerSession) -> None:
+def _roll_back(session: Session) -> None:
     # If ROLLBACK fails, the engine closes the connection, which has the same effect.
     with suppress(DBAPIError):
         session.rollback()
@@ -443,7 +450,7 @@ def _log_refusal(error: DBAPIError, refusal: Refusal) -> None:
 
 
 def _send_check(session: Session, check: RewindCheck) -> None:
-    if isinstance(session, FastSession):
+    if isinstance(session, DeliverySession):
         session.defer_read(check.sql, check.verify)
     else:
         check.verify(execute_batch(session.connection(), [check.sql])[0].rows)
@@ -452,7 +459,7 @@ def _send_check(session: Session, check: RewindCheck) -> None:
 def _ensure_mark(session: Session) -> tuple[str, int] | None:
     """Return the mark of a transaction that has changed data. Write it if that has not happened."""
     connection = session.connection()  # This sends deferred statements, and a mark with them.
-    mark = session.mark if isinstance(session, FastSession) else None
+    mark = session.mark if isinstance(session, DeliverySession) else None
     if mark is None and has_changes(connection.info):
         mark, sql = next_mark(connection.info)
         execute_batch(connection, [sql])
@@ -481,7 +488,7 @@ def is_lock_conflict(error: DBAPIError) -> bool:
     return bool(error.orig and error.orig.args and error.orig.args[0] in (1205, 3572))
 
 
-def commit(session: ServerSession) -> None:
+def commit(session: Session) -> None:
     """Commit the session.
 
     Raises:

@@ -29,7 +29,8 @@ from sqlalchemy import (
 )
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from restante.storage.types import TABLE_OPTIONS, Hash
+from restante.models.base import TABLE_OPTIONS
+from restante.models.types import Hash
 
 JOURNAL_TABLE = "restante_alembic_journal"
 

@@ -14,16 +14,17 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
+from sqlalchemy.orm import Session
+
+from restante import models
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditOutcome
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.lookups import lock_principal
-from restante.storage.tables.webhooks import callback
 from restante.webhooks.callbacks import (
     CALLBACKS,
     STATUS_TRANSITIONS,
@@ -232,7 +233,9 @@ def apply_decision(
         row |= {"suspended_at": None, **UNSCHEDULED_COLUMNS}
     if transition is CallbackTransition.APPROVE:
         row["approved_at"] = now
-    update_callback(session, hook.id, lease_generation=callback.c.lease_generation + 1, **row)
+    update_callback(
+        session, hook.id, lease_generation=models.callbacks.Callback.lease_generation + 1, **row
+    )
     admin.record(session, ACTIONS[transition], hook.public_id, reason=reason.strip())
     return lock_callback(session, admin.tenant_id, hook.id)
 
@@ -257,10 +260,10 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
     if hook.mode is not CallbackMode.DELIVER:
         return
     others = select_callbacks().where(
-        callback.c.agent_id == hook.agent_id,
-        callback.c.status == Status.ACTIVE.value,
-        callback.c.mode == CallbackMode.DELIVER.value,
-        callback.c.callback_id != hook.id,
+        models.callbacks.Callback.agent_id == hook.agent_id,
+        models.callbacks.Callback.status == Status.ACTIVE.value,
+        models.callbacks.Callback.mode == CallbackMode.DELIVER.value,
+        models.callbacks.Callback.callback_id != hook.id,
     )
     for other in CALLBACKS.all(session, others):
         if (

@@ -16,25 +16,25 @@ from functools import partial
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import Row, false, select, update
+from sqlalchemy import Row, false, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action
 from restante.errors import NotFound, StaleClaim
+from restante.ids import Prefix, new_id
 from restante.inbox.failures import Failure
 from restante.inbox.failures import FailureOutcome as EventOutcome
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
 from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
+from restante.models.callbacks import Callback, CallbackAttempt
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, new_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.webhooks import callbacks
 from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
 from restante.webhooks.delivery import (
@@ -81,7 +81,7 @@ def record_attempt(
         final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
     is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
-    query = select(callback).filter_by(callback_id=lease.callback.id)
+    query = select(Callback.__table__).filter_by(callback_id=lease.callback.id)
     row = session.execute(query.with_for_update()).one()
     now = database_now(session)
     is_lease_current = (
@@ -128,16 +128,17 @@ def insert_attempt(
         name: value if name in _STORED_HEADERS else None
         for name, value in result.request_headers.items()
     }
-    session.insert(
-        callback_attempt,
-        attempt_id=attempt_id,
-        callback_id=callback_id,
-        outcome=result.outcome.value,
-        status=result.status,
-        duration_ms=round(result.seconds * 1000),
-        cause=result.cause,
-        request_headers=orjson.dumps(headers).decode(),
-        **columns,
+    session.execute(
+        insert(CallbackAttempt).values(
+            attempt_id=attempt_id,
+            callback_id=callback_id,
+            outcome=result.outcome.value,
+            status=result.status,
+            duration_ms=round(result.seconds * 1000),
+            cause=result.cause,
+            request_headers=orjson.dumps(headers).decode(),
+            **columns,
+        )
     )
 
 
@@ -150,7 +151,7 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     """End a lease. The callback is due again immediately, or after one second if it was idle."""
     now = database_now(session)
     session.execute(
-        update(callback)
+        update(Callback)
         .filter_by(
             callback_id=lease.callback.id,
             lease_generation=lease.generation,
@@ -264,9 +265,9 @@ class DeliveryAttempt:
 
 ATTEMPTS = RowLoader(
     DeliveryAttempt,
-    callback_attempt,
-    attempt_id=as_public_id(callback_attempt.c.attempt_id, Prefix.ATTEMPT),
-    event_id=as_public_id(callback_attempt.c.event_id, Prefix.EVENT),
+    CallbackAttempt.__table__,
+    attempt_id=as_public_id(CallbackAttempt.attempt_id, Prefix.ATTEMPT),
+    event_id=as_public_id(CallbackAttempt.event_id, Prefix.EVENT),
 )
 
 
@@ -302,10 +303,10 @@ def _load_page(
     session: Session, hook: callbacks.Callback, *, limit: int, token: str | None, with_tests: bool
 ) -> Page[Row[Any]]:
     list_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
-    query = ATTEMPTS.select().where(callback_attempt.c.callback_id == hook.id)
+    query = ATTEMPTS.select().where(CallbackAttempt.callback_id == hook.id)
     if not with_tests:
-        query = query.where(callback_attempt.c.is_test == false())
-    attempt_id = callback_attempt.c.attempt_id
+        query = query.where(CallbackAttempt.is_test == false())
+    attempt_id = CallbackAttempt.attempt_id
     return fetch_page(
         session, query, list_key, by=attempt_id, limit=limit, token=token, descending=True
     )

@@ -11,20 +11,20 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import Select, and_, or_, select, update
+from sqlalchemy import and_, or_, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Administrator
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.errors import CallbackConflict
+from restante.ids import Prefix, PublicIdProperty, parse_id
+from restante.models.accounts import Client
+from restante.models.types import AnySelect, not_null
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante.storage.ids import Prefix, PublicIdProperty, parse_id
 from restante.storage.loading import RowLoader, count_rows
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.webhooks import callback
-from restante.storage.types import not_null
 from restante.webhooks.circuit_breaker import Circuit
 
 
@@ -232,12 +232,14 @@ class Callback:
         return status
 
 
-CALLBACKS = RowLoader(Callback, callback, agent_name=principal.c.name)
+CALLBACKS = RowLoader(Callback, models.callbacks.Callback.__table__, agent_name=Client.name)
 
 
-def select_callbacks() -> Select[Any]:
+def select_callbacks() -> AnySelect:
     """Return an unfiltered query for `CALLBACKS`."""
-    return CALLBACKS.select().join(principal, principal.c.principal_id == callback.c.agent_id)
+    return CALLBACKS.select().join(
+        Client, Client.principal_id == models.callbacks.Callback.agent_id
+    )
 
 
 def find_callback(
@@ -252,14 +254,18 @@ def lock_callback(
 ) -> Callback:
     """Lock a callback until the transaction ends, and return it as `find_callback` does."""
     session.execute(
-        select(callback.c.callback_id).filter_by(callback_id=callback_id).with_for_update()
+        select(models.callbacks.Callback.callback_id)
+        .filter_by(callback_id=callback_id)
+        .with_for_update()
     )
     return _find(session, tenant_id, callback_id, agent_id=agent_id)
 
 
 def update_callback(session: Session, callback_id: bytes, **values: Any) -> None:
     """Set columns of a callback that the transaction has locked."""
-    session.execute(update(callback).filter_by(callback_id=callback_id).values(values))
+    session.execute(
+        update(models.callbacks.Callback).filter_by(callback_id=callback_id).values(values)
+    )
 
 
 def list_agent_callbacks(
@@ -267,8 +273,10 @@ def list_agent_callbacks(
 ) -> Page[Callback]:
     """Return a page of the agent's callbacks, except removed ones. Raises PageTokenInvalid."""
     list_key = ("callbacks", agent.tenant_id.hex(), agent.public_id)
-    query = _select_in_tenant(agent.tenant_id).where(callback.c.agent_id == agent.id)
-    page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
+    query = _select_in_tenant(agent.tenant_id).where(models.callbacks.Callback.agent_id == agent.id)
+    page = fetch_page(
+        session, query, list_key, by=models.callbacks.Callback.callback_id, limit=limit, token=token
+    )
     return page.map(CALLBACKS.build)
 
 
@@ -281,15 +289,15 @@ def read_callback(session: Session, admin: Administrator, public_id: str) -> Cal
 def _find(
     session: Session, tenant_id: bytes, callback_id: bytes, *, agent_id: bytes | None
 ) -> Callback:
-    query = _select_in_tenant(tenant_id).where(callback.c.callback_id == callback_id)
+    query = _select_in_tenant(tenant_id).where(models.callbacks.Callback.callback_id == callback_id)
     if agent_id is not None:
-        query = query.where(callback.c.agent_id == agent_id)
+        query = query.where(models.callbacks.Callback.agent_id == agent_id)
     return CALLBACKS.one(session, query)
 
 
-def _select_in_tenant(tenant_id: bytes) -> Select[Any]:
-    not_removed = callback.c.status != Status.REMOVED.value
-    return select_callbacks().where(callback.c.tenant_id == tenant_id, not_removed)
+def _select_in_tenant(tenant_id: bytes) -> AnySelect:
+    not_removed = models.callbacks.Callback.status != Status.REMOVED.value
+    return select_callbacks().where(models.callbacks.Callback.tenant_id == tenant_id, not_removed)
 
 
 COUNT_CAP = 100
@@ -300,14 +308,18 @@ def count_callbacks(session: Session, admin: Administrator) -> int:
     """Count the tenant's callbacks that wait for approval, up to `COUNT_CAP` + 1."""
     admin.require(Permission.CALLBACKS_READ)
     status = Status.PENDING_APPROVAL
-    matching = select(callback.c.callback_id).filter_by(tenant_id=admin.tenant_id, status=status)
+    matching = select(models.callbacks.Callback.callback_id).filter_by(
+        tenant_id=admin.tenant_id, status=status
+    )
     return count_rows(session, matching.limit(COUNT_CAP + 1))
 
 
 _IS_FAILING = and_(
-    callback.c.status == Status.ACTIVE.value,
+    models.callbacks.Callback.status == Status.ACTIVE.value,
     or_(
-        callback.c.failures > 0, callback.c.rejections > 0, callback.c.challenge_reason.is_not(None)
+        models.callbacks.Callback.failures > 0,
+        models.callbacks.Callback.rejections > 0,
+        models.callbacks.Callback.challenge_reason.is_not(None),
     ),
 )
 
@@ -337,12 +349,14 @@ def list_for_review(
     list_key = ("callbacks-in-review", admin.tenant_id.hex(), *filters, str(failing))
     query = _select_in_tenant(admin.tenant_id)
     if status is not None:
-        query = query.where(callback.c.status == status.value)
+        query = query.where(models.callbacks.Callback.status == status.value)
     if not include_pending:
-        query = query.where(callback.c.status != Status.PENDING_APPROVAL.value)
+        query = query.where(models.callbacks.Callback.status != Status.PENDING_APPROVAL.value)
     if failing:
         query = query.where(_IS_FAILING)
     if agent_id is not None:
-        query = query.where(callback.c.agent_id == agent_id)
-    page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
+        query = query.where(models.callbacks.Callback.agent_id == agent_id)
+    page = fetch_page(
+        session, query, list_key, by=models.callbacks.Callback.callback_id, limit=limit, token=token
+    )
     return page.map(CALLBACKS.build)

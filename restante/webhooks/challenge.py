@@ -13,13 +13,13 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.egress.client import EgressResponse
 from restante.errors import RateLimited
-from restante.session import Session
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.callbacks import CallbackChallenge, CallbackHost
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.webhooks import callback_challenge, callback_host
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import new_secret
 from restante.webhooks.secrets import compute_challenge_response
@@ -101,20 +101,20 @@ def count_challenge(
 ) -> None:
     """Count a challenge against the host's limit, or raise RateLimited."""
     host_hash = hashlib.sha256(host.encode()).digest()
-    is_host = callback_host.c.host_hash == host_hash
-    lock = select(callback_host.c.host_hash).where(is_host).with_for_update()
+    is_host = CallbackHost.host_hash == host_hash
+    lock = select(CallbackHost.host_hash).where(is_host).with_for_update()
     if session.scalar(lock) is None:
         new_host = {"host_hash": host_hash, "challenged_at": database_now(session)}
         with retry_on_duplicate():
-            session.execute(insert(callback_host), new_host)
+            session.execute(insert(CallbackHost), new_host)
     now = database_now(session)  # Read the time after taking the lock.
     sent = session.execute(
-        select(callback_challenge.c.sent_at)
+        select(CallbackChallenge.sent_at)
         .where(
-            callback_challenge.c.host_hash == host_hash,
-            callback_challenge.c.sent_at > now - HOST_LIMIT_WINDOW,
+            CallbackChallenge.host_hash == host_hash,
+            CallbackChallenge.sent_at > now - HOST_LIMIT_WINDOW,
         )
-        .order_by(callback_challenge.c.sent_at.desc())
+        .order_by(CallbackChallenge.sent_at.desc())
         .limit(MAX_CHALLENGES_PER_HOST)
     )
     sent_times = list(sent.scalars())
@@ -125,11 +125,12 @@ def count_challenge(
             "per hour. Retry later.",
             retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
-    session.insert(
-        callback_challenge,
-        challenge_id=challenge_id,
-        callback_id=callback_id,
-        host_hash=host_hash,
-        sent_at=now,
+    session.execute(
+        insert(CallbackChallenge).values(
+            challenge_id=challenge_id,
+            callback_id=callback_id,
+            host_hash=host_hash,
+            sent_at=now,
+        )
     )
-    session.execute(update(callback_host).where(is_host).values(challenged_at=now))
+    session.execute(update(CallbackHost).where(is_host).values(challenged_at=now))

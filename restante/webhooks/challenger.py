@@ -13,6 +13,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.operators import Administrator
 from restante.audit.entries import AuditContext
 from restante.egress.client import Egress, EgressResponse
@@ -23,7 +25,6 @@ from restante.inbox.publishing.idempotency import replay_or_reserve, store_resul
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.semaphore import FairSemaphore, Owner
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante.webhooks import approval, registration

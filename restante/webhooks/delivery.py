@@ -19,18 +19,18 @@ from typing import Any
 
 import orjson
 from sqlalchemy import func
+from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import EgressResponse
+from restante.ids import Prefix, decode_id
 from restante.inbox import indexes
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
+from restante.models.inbox import LeaseEntry
 from restante.permissions.principal import Principal
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.inbox import lease_entry
 from restante.webhooks.callbacks import CallbackMode, NetworkCause
 from restante.webhooks.scheduler import (
     CallbackLease,
@@ -263,8 +263,8 @@ def _count_in_flight(session: Session, lease: CallbackLease) -> int:
     """Count the callback's claimed events, including those that its receiver settles later."""
     return (
         session.scalar(
-            indexes.select_events(lease_entry, func.count()).where(
-                lease_entry.c.recipient_id == lease.callback.agent_id,
+            indexes.select_events(LeaseEntry.__table__, func.count()).where(
+                LeaseEntry.recipient_id == lease.callback.agent_id,
                 claimed_by(consumer_name(lease)),
             )
         )

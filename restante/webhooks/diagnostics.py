@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 import orjson
-from sqlalchemy import Select, select
+from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.ids import Prefix, encode_id, parse_id
+from restante.models.callbacks import CallbackAttempt, CallbackResponse
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, parse_id
 from restante.storage.loading import fetch_one
-from restante.storage.tables.webhooks import callback_attempt, callback_response
 from restante.webhooks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.webhooks.callbacks import Callback, find_callback
 
@@ -60,8 +60,8 @@ def read_attempt(
         admin.require(Permission.CALLBACKS_DEBUG)
         admin.require(Permission.PAYLOADS_UNREDACTED)  # Redaction rules cannot match free text.
     raw_id = parse_id(Prefix.ATTEMPT, attempt_id)
-    query = ATTEMPTS.select(callback_attempt.c.callback_id, callback_attempt.c.request_headers)
-    row = fetch_one(session, query.where(callback_attempt.c.attempt_id == raw_id))
+    query = ATTEMPTS.select(CallbackAttempt.callback_id, CallbackAttempt.request_headers)
+    row = fetch_one(session, query.where(CallbackAttempt.attempt_id == raw_id))
     hook = find_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
     is_allowed = may_diagnose(admin, hook)
     attempt = disclose_attempt(row, with_cause=is_allowed)
@@ -78,8 +78,8 @@ def read_attempt(
     )
 
 
-def _select_excerpt(session: Session, attempt_id: bytes) -> Select[Any]:
-    return select(callback_response.c.excerpt).where(
-        callback_response.c.attempt_id == attempt_id,
-        callback_response.c.expires_at > database_now(session),
+def _select_excerpt(session: Session, attempt_id: bytes) -> AnySelect:
+    return select(CallbackResponse.excerpt).where(
+        CallbackResponse.attempt_id == attempt_id,
+        CallbackResponse.expires_at > database_now(session),
     )

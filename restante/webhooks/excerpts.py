@@ -10,10 +10,12 @@ import ipaddress
 import re
 from datetime import timedelta
 
+from sqlalchemy import insert
+from sqlalchemy.orm import Session
+
 from restante.context import context
-from restante.session import Session
+from restante.models.callbacks import CallbackResponse
 from restante.storage.clock import database_now
-from restante.storage.tables.webhooks import callback_response
 
 MAX_EXCERPT_LENGTH = 1_000
 EXCERPT_RETENTION = timedelta(days=3)
@@ -53,11 +55,12 @@ def store_excerpt(
     if not body.strip():
         return
     retention = timedelta(seconds=context(session).limits.retention_seconds)
-    session.insert(
-        callback_response,
-        attempt_id=attempt_id,
-        callback_id=callback_id,
-        event_id=event_id,
-        excerpt=build_excerpt(body).encode(),
-        expires_at=database_now(session) + min(retention, EXCERPT_RETENTION),
+    session.execute(
+        insert(CallbackResponse).values(
+            attempt_id=attempt_id,
+            callback_id=callback_id,
+            event_id=event_id,
+            excerpt=build_excerpt(body).encode(),
+            expires_at=database_now(session) + min(retention, EXCERPT_RETENTION),
+        )
     )

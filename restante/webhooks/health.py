@@ -12,18 +12,18 @@ from enum import StrEnum
 from itertools import dropwhile, takewhile
 
 from sqlalchemy import bindparam, select, true
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.ids import Prefix, decode_id
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import State
+from restante.models.accounts import Client
+from restante.models.callbacks import CallbackAttempt
+from restante.models.inbox import InboxEvent
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.webhooks import callback_attempt
 from restante.webhooks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.webhooks.callbacks import Callback, NetworkCause, Status, list_for_review
 from restante.webhooks.scheduler import load_delivery_permissions
@@ -145,12 +145,12 @@ def list_unhealthy(
 _LATEST_ATTEMPTS = (
     ATTEMPTS.select()
     .with_hint(
-        callback_attempt,
+        CallbackAttempt,
         "FORCE INDEX (ix_restante_callback_attempt_callback_id_attempt_id)",
         "mysql",
     )
-    .where(callback_attempt.c.callback_id == bindparam("callback"), ~callback_attempt.c.is_test)
-    .order_by(callback_attempt.c.attempt_id.desc())
+    .where(CallbackAttempt.callback_id == bindparam("callback"), ~CallbackAttempt.is_test)
+    .order_by(CallbackAttempt.attempt_id.desc())
     .limit(WINDOW)
 )
 
@@ -203,8 +203,8 @@ def _classify(
 
 
 def _find_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
-    query = select(principal.c.principal_id).where(
-        principal.c.principal_id.in_(sorted(agent_ids)), principal.c.paused == true()
+    query = select(Client.principal_id).where(
+        Client.principal_id.in_(sorted(agent_ids)), Client.paused == true()
     )
     return set(session.scalars(query))
 
@@ -214,8 +214,8 @@ def _find_next_retry(
 ) -> datetime | None:
     times = [hook.next_try_at]
     if not hook.failures and (event_ids := event_ids_of(failures)):
-        query = select_by_event_id(agent_inbox.c.not_before).where(
-            agent_inbox.c.event_id.in_(sorted(event_ids)), agent_inbox.c.state == State.DELAYED
+        query = select_by_event_id(InboxEvent.not_before).where(
+            InboxEvent.event_id.in_(sorted(event_ids)), InboxEvent.state == State.DELAYED
         )
         times += session.scalars(query)
     return min((at for at in times if at is not None and at > now), default=None)

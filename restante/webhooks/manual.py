@@ -12,18 +12,18 @@ from datetime import datetime, timedelta
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
+from restante.ids import Prefix, PublicIdProperty, encode_id, new_id, parse_id
 from restante.inbox.timers import end_retry_delays
+from restante.models.callbacks import Callback
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id, parse_id
-from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks import callbacks
 from restante.webhooks.attempts import insert_attempt
@@ -152,7 +152,7 @@ def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
 
 def _count_use(session: Session, hook: callbacks.Callback, now: datetime) -> None:
     """Count a test or a retry against a locked callback's rate limit, or raise RateLimited."""
-    query = select(callback.c.manual_limit_resets_at).filter_by(callback_id=hook.id)
+    query = select(Callback.manual_limit_resets_at).filter_by(callback_id=hook.id)
     resets_at: datetime = max(session.scalar(query) or now, now) + REFILL_INTERVAL
     excess = resets_at - now - BURST * REFILL_INTERVAL
     if excess > timedelta(0):

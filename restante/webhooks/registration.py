@@ -14,7 +14,8 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -22,16 +23,15 @@ from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused
+from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
+from restante.models.callbacks import Callback, CallbackAttempt
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import count_rows
 from restante.storage.lookups import lock_principal
 from restante.storage.prune import prune_by_id, retention_cutoff
-from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.storage.tenant_status import not_suspended
 from restante.webhooks import callbacks
 from restante.webhooks.challenge import Challenge, count_challenge, new_challenge
@@ -92,23 +92,24 @@ def register(
     check_secret(secret)
     lock_principal(session, agent.id)
     not_removed = (
-        callback.c.agent_id == agent.id,
-        callback.c.status != callbacks.Status.REMOVED.value,
+        Callback.agent_id == agent.id,
+        Callback.status != callbacks.Status.REMOVED.value,
     )
-    if count_rows(session, select(callback.c.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
+    if count_rows(session, select(Callback.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
         raise CallbackConflict(
             f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
         )
     now, callback_id = database_now(session), new_id()
-    session.insert(
-        callback,
-        callback_id=callback_id,
-        tenant_id=agent.tenant_id,
-        agent_id=agent.id,
-        status=callbacks.Status.CHALLENGE_FAILED.value,
-        created_at=now,
-        changed_at=now,
-        **_config_columns(config),
+    session.execute(
+        insert(Callback).values(
+            callback_id=callback_id,
+            tenant_id=agent.tenant_id,
+            agent_id=agent.id,
+            status=callbacks.Status.CHALLENGE_FAILED.value,
+            created_at=now,
+            changed_at=now,
+            **_config_columns(config),
+        )
     )
     secrets.add(session, callback_id, secret, now=now)
     reason = _describe_config(config)
@@ -198,7 +199,7 @@ def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: Aud
         changed_at=now,
         removed_at=now,
         challenge_id=None,
-        lease_generation=callback.c.lease_generation + 1,
+        lease_generation=Callback.lease_generation + 1,
         **UNSCHEDULED_COLUMNS,
     )
     delete_secrets(session, callback_id)
@@ -241,13 +242,13 @@ def prune_callbacks(session: Session) -> int:
     """Delete up to 100 callbacks that were removed before the retention period. Return how many."""
     cutoff = retention_cutoff(session)
     # The attempts can be many, so the callback waits until their own pruning has caught up.
-    has_attempts = select(callback_attempt.c.attempt_id).where(
-        callback_attempt.c.callback_id == callback.c.callback_id
+    has_attempts = select(CallbackAttempt.attempt_id).where(
+        CallbackAttempt.callback_id == Callback.callback_id
     )
-    ids = select(callback.c.callback_id).where(
-        callback.c.removed_at < cutoff, not_suspended(callback), ~has_attempts.exists()
+    ids = select(Callback.callback_id).where(
+        Callback.removed_at < cutoff, not_suspended(Callback), ~has_attempts.exists()
     )
-    return prune_by_id(session, ids.order_by(callback.c.removed_at).limit(100), callback)
+    return prune_by_id(session, ids.order_by(Callback.removed_at).limit(100), Callback)
 
 
 def _describe_config(config: CallbackConfig) -> str:

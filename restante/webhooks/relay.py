@@ -16,15 +16,15 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
 from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
+from restante.models.callbacks import Callback
 from restante.semaphore import FairSemaphore, Owner
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.webhooks import callback
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import Database
 from restante.webhooks import scheduler
@@ -257,21 +257,21 @@ class Relay:
     def _run(self, work: Callable[[Session], T], tenant_id: bytes = b"") -> T:
         owner, message = Owner(tenant_id, None), "All of the relay's transactions are in use."
         with self._transaction_slots.hold(owner, timeout=DATABASE_RETRY_SECONDS, message=message):
-            return self.database.run(work)
+            return self.database.run(work, delivery=True)
 
 
 def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, bytes]]:
     """Return the tenant and callback ids of due challenges, and postpone them for other relays."""
     now = database_now(session)
     rows = session.execute(
-        select(callback.c.tenant_id, callback.c.callback_id)
-        .where(callback.c.challenge_due_at <= now, not_suspended(callback))
-        .order_by(callback.c.challenge_due_at)
+        select(Callback.tenant_id, Callback.callback_id)
+        .where(Callback.challenge_due_at <= now, not_suspended(Callback))
+        .order_by(Callback.challenge_due_at)
         .limit(limit)
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        is_taken = callback.c.callback_id.in_([row.callback_id for row in rows])
-        postpone = update(callback).values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
+        is_taken = Callback.callback_id.in_([row.callback_id for row in rows])
+        postpone = update(Callback).values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
         session.execute(postpone.where(is_taken))
     return [(row.tenant_id, row.callback_id) for row in rows]

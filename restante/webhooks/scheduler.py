@@ -16,16 +16,16 @@ from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
 from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.projects import load_projects
+from restante.models.accounts import Client, GrantedScope
 from restante.notifications.tailer import SweepResult, sweep_inboxes
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
 from restante.permissions.token_scopes import effective_scopes
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import granted_scope, principal
-from restante.storage.tables.webhooks import callback
 from restante.storage.tenant_status import not_suspended
 from restante.webhooks import circuit_breaker
 from restante.webhooks.callbacks import CALLBACKS, Callback, CallbackMode, Status, select_callbacks
@@ -240,7 +240,10 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
     for circuit in circuit_breaker.Circuit:
         in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
-        values = {"lease_generation": callback.c.lease_generation + 1, "circuit": circuit.value}
+        values = {
+            "lease_generation": models.callbacks.Callback.lease_generation + 1,
+            "circuit": circuit.value,
+        }
         _set_due(session, in_state, now + LEASE_DURATION, **values)
     has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
     return AcquiredLeases(chosen, has_more)
@@ -248,10 +251,10 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
     """Return whether the callback is still active and the lease is still its latest."""
-    query = select(callback.c.lease_generation).where(
-        callback.c.callback_id == lease.callback.id,
-        callback.c.status == Status.ACTIVE.value,
-        not_suspended(callback),
+    query = select(models.callbacks.Callback.lease_generation).where(
+        models.callbacks.Callback.callback_id == lease.callback.id,
+        models.callbacks.Callback.status == Status.ACTIVE.value,
+        not_suspended(models.callbacks.Callback),
     )
     generation = session.scalar(query.with_for_update() if locked else query)
     return generation == lease.generation
@@ -287,8 +290,11 @@ def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) ->
 def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:
     if ids:
         session.execute(
-            update(callback)
-            .where(callback.c.callback_id.in_(ids), callback.c.status == Status.ACTIVE.value)
+            update(models.callbacks.Callback)
+            .where(
+                models.callbacks.Callback.callback_id.in_(ids),
+                models.callbacks.Callback.status == Status.ACTIVE.value,
+            )
             .values(due_at=due_at, **values)
         )
 
@@ -296,18 +302,23 @@ def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values:
 # These run every second while a callback is active, so they are built only once.
 _IDS: Any = bindparam("ids", expanding=True)
 _LOCK_DUE = (
-    select(callback.c.callback_id)
-    .where(callback.c.due_at <= bindparam("now"), not_suspended(callback))
-    .order_by(callback.c.due_at)
+    select(models.callbacks.Callback.callback_id)
+    .where(
+        models.callbacks.Callback.due_at <= bindparam("now"),
+        not_suspended(models.callbacks.Callback),
+    )
+    .order_by(models.callbacks.Callback.due_at)
     .limit(bindparam("limit"))
     .with_for_update(skip_locked=True)
 )
 _CALLBACKS_BY_ID = (
-    select_callbacks().where(callback.c.callback_id.in_(_IDS)).order_by(callback.c.due_at)
+    select_callbacks()
+    .where(models.callbacks.Callback.callback_id.in_(_IDS))
+    .order_by(models.callbacks.Callback.due_at)
 )
-_GRANTS = select(*granted_scope.c["principal_id", "scope"]).where(
-    granted_scope.c.principal_id.in_(_IDS)
+_GRANTS = select(GrantedScope.principal_id, GrantedScope.scope).where(
+    GrantedScope.principal_id.in_(_IDS)
 )
 _ACTIVE_AGENTS = select(
-    *principal.c["principal_id", "tenant_id", "name", "answered_by_people"]
-).where(principal.c.principal_id.in_(_IDS), principal.c.status == "active")
+    Client.principal_id, Client.tenant_id, Client.name, Client.answered_by_people
+).where(Client.principal_id.in_(_IDS), Client.status == "active")

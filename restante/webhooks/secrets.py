@@ -12,17 +12,17 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
 
-from sqlalchemy import delete, or_, select, update
+from sqlalchemy import delete, insert, or_, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.crypto import Encryptor
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id, new_id, parse_id
+from restante.models.callbacks import CallbackSecret
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id, parse_id
-from restante.storage.tables.webhooks import callback_secret
 from restante.webhooks.callbacks import lock_callback
 
 PREFIX = "whsec_"
@@ -84,34 +84,33 @@ class CallbackSecrets:
     def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
         """Store a new secret. The previous one signs for another day, and older ones are deleted."""
         secret_id = new_id()
-        of_callback = callback_secret.c.callback_id == callback_id
+        of_callback = CallbackSecret.callback_id == callback_id
         session.execute(
-            delete(callback_secret).where(of_callback, callback_secret.c.signs_until.is_not(None))
+            delete(CallbackSecret).where(of_callback, CallbackSecret.signs_until.is_not(None))
         )
         session.execute(
-            update(callback_secret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
+            update(CallbackSecret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
         )
-        session.insert(
-            callback_secret,
-            secret_id=secret_id,
-            callback_id=callback_id,
-            secret_encrypted=self._encryptor.encrypt(
-                secret.encode(), encryption_context(secret_id)
-            ),
-            created_at=now,
+        session.execute(
+            insert(CallbackSecret).values(
+                secret_id=secret_id,
+                callback_id=callback_id,
+                secret_encrypted=self._encryptor.encrypt(
+                    secret.encode(), encryption_context(secret_id)
+                ),
+                created_at=now,
+            )
         )
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
         rows = session.execute(
-            select(callback_secret.c.secret_id, callback_secret.c.secret_encrypted)
+            select(CallbackSecret.secret_id, CallbackSecret.secret_encrypted)
             .where(
-                callback_secret.c.callback_id == callback_id,
-                or_(callback_secret.c.signs_until.is_(None), callback_secret.c.signs_until > now),
+                CallbackSecret.callback_id == callback_id,
+                or_(CallbackSecret.signs_until.is_(None), CallbackSecret.signs_until > now),
             )
-            .order_by(
-                callback_secret.c.signs_until.is_not(None), callback_secret.c.secret_id.desc()
-            )
+            .order_by(CallbackSecret.signs_until.is_not(None), CallbackSecret.secret_id.desc())
         )
         return [
             self._encryptor.decrypt(
@@ -123,7 +122,7 @@ class CallbackSecrets:
 
 def delete_secrets(session: Session, callback_id: bytes) -> None:
     """Delete all of a callback's secrets."""
-    session.execute(delete(callback_secret).where(callback_secret.c.callback_id == callback_id))
+    session.execute(delete(CallbackSecret).where(CallbackSecret.callback_id == callback_id))
 
 
 def encryption_context(secret_id: bytes) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Concatenate, ParamSpec, TypeVar
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, lookup_client, set_status
 from restante.accounts.grants import check_grants, get_grants, replace_grants
@@ -16,7 +17,6 @@ from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, covers
 from restante.reporting.grant_effects import describe_effects
-from restante.session import Session
 from restante_server.cli import base
 from restante_server.cli.create import format_credentials
 from restante_server.cli.output import print_result

@@ -6,6 +6,7 @@ from dataclasses import asdict
 from typing import Any
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, list_clients, lookup_client
 from restante.accounts.grants import get_grants
@@ -15,10 +16,9 @@ from restante.accounts.projects import OnQuarantine, ProjectSettings, change_pro
 from restante.accounts.tenants import TenantSummary, load_tenant_page
 from restante.auth.login.members import Member, list_members, list_platform_admins
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.pagination import Page
 from restante_server.cli.base import (
     TENANT_HELP,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import lock_platform_chain
 from restante.auth.oauth import login_clients
-from restante.session import Session
 from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
     describe_creation,

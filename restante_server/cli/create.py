@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.clients import Client, ClientStatus, lookup_client
@@ -15,10 +16,9 @@ from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, lookup_tenant
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.accounts import A2A_HELP, build_a2a_urls
 from restante_server.cli.base import command, tenant_option
 from restante_server.cli.if_missing import (

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
@@ -19,7 +20,6 @@ from restante.operations import copy, incarnation, instance_dir, restore, sqlite
 from restante.operations.copy import CopyError
 from restante.operations.incarnation import RestoreLog
 from restante.operations.reencrypt import check_secret_keys
-from restante.session import Session
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database

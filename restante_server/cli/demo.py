@@ -7,6 +7,8 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.operators import find_operator, invite_operator
@@ -22,7 +24,6 @@ from restante.operations.sample_data import PROJECT, TENANT
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
 from restante.storage.transaction import Database
 
 AGENT = "demo-agent"

@@ -23,6 +23,7 @@ import click
 from pymysql.constants import CR
 from sqlalchemy import Engine, func, select, text
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from restante.accounts.tenants import find_tenant
 from restante.auth.login.oidc_client import OidcProvider, ProviderFailed
@@ -31,10 +32,10 @@ from restante.crypto import DecryptionFailed
 from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
+from restante.models.inbox import Inbox
 from restante.operations import incarnation
 from restante.operations.instance_dir import InstanceError, require_writable
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
-from restante.session import Session
 from restante.sources.secrets import SourceSecrets
 from restante.storage import migrate
 from restante.storage.clock import database_now
@@ -42,7 +43,6 @@ from restante.storage.diagnostics import Finding, Severity, check_server, find_l
 from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import ConnectionLimit, load_connection_limit
 from restante.storage.mysql.rewind import REWOUND_ADVICE
-from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
 from restante_server.app_root import MIGRATIONS
@@ -379,7 +379,7 @@ def check_database_load(settings: Settings, database: Database) -> Iterator[Find
 
 
 def _count_agents_and_pending(session: Session) -> tuple[int, float]:
-    agents = session.execute(select(func.count()).select_from(inbox)).scalar_one()
+    agents = session.execute(select(func.count()).select_from(Inbox)).scalar_one()
     return agents, latest_samples(session).get((GLOBAL_SCOPE, Measure.PENDING), 0.0)
 
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts.tenants import find_tenant
 from restante.errors import ValidationFailed
-from restante.session import Session
 from restante.storage.tenant_status import TenantStatus
 from restante_server.cli.output import print_notice, print_result
 from restante_server.cli.transactions import open_database

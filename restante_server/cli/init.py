@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts import operators, projects, tenants
 from restante.accounts.names import check_name
@@ -14,7 +15,6 @@ from restante.auth.login.links import LinkPurpose, create_link
 from restante.errors import NotFound
 from restante.operations.instance_dir import require_writable, write_private
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante_server import config
 from restante_server.cli.base import command
 from restante_server.cli.db import upgrade_schema

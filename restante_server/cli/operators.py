@@ -7,6 +7,7 @@ from functools import partial
 from typing import TypeVar
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts import approved_logins, operators
 from restante.accounts.tenants import find_tenant
@@ -14,7 +15,6 @@ from restante.audit.chain import lock_platform_chain
 from restante.audit.entries import AuditContext
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import list_operators
 from restante_server.cli.base import TENANT_HELP, Group

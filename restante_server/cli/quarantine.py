@@ -13,12 +13,14 @@ from typing import Any
 
 import click
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.errors import NotFound, ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.inbox.error_text import summarize_error
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
@@ -28,9 +30,7 @@ from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content
 from restante.reporting.event_labels import load_labels
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
 from restante.storage.transaction import Database
 from restante_server.cli import base, output

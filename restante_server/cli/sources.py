@@ -14,11 +14,11 @@ from dataclasses import fields
 from typing import Any, BinaryIO
 
 import click
+from sqlalchemy.orm import Session
 
 from restante.accounts.names import check_name, display_names
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
-from restante.session import Session
 from restante.sources import manage
 from restante.sources import secrets as source_secrets
 from restante.sources.counts import Outcome

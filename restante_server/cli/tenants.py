@@ -9,8 +9,8 @@ import click
 from sqlalchemy import Table
 
 from restante.accounts.suspension import set_suspended
+from restante.ids import Prefix, encode_id
 from restante.operations.tenant_delete import delete_tenant, start_deletion
-from restante.storage.ids import Prefix, encode_id
 from restante_server.cli.base import command, reason_option
 from restante_server.cli.output import print_result
 from restante_server.cli.progress import Progress

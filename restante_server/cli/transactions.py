@@ -12,13 +12,13 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 import click
 from sqlalchemy import Engine
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import find_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.operations import incarnation
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
 from restante.storage.engine import make_engine

@@ -11,6 +11,47 @@ from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignment
 from restante.coordination.rooms import prune_rooms
 from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.publishing import supersede
+from restante.models.auth import (
+    AuthorizationCode,
+    DeviceAuthorization,
+    FailedAttempt,
+    OAuthClient,
+    RefreshToken,
+    RevokedToken,
+    ServerKey,
+    SignatureNonce,
+    SigningKey,
+    UsedAssertion,
+)
+from restante.models.base import TABLE_PREFIX
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import (
+    Callback,
+    CallbackAttempt,
+    CallbackChallenge,
+    CallbackHost,
+    CallbackResponse,
+    CallbackSecret,
+)
+from restante.models.coordination import AssignmentSticky, Room, RoomPost
+from restante.models.database import CommitMark
+from restante.models.inbox import (
+    ClaimRecord,
+    IdempotencyKey,
+    KeptPayload,
+    LeaseLapse,
+    PublicationKey,
+)
+from restante.models.members import (
+    FormDraft,
+    MemberSession,
+    OidcTransaction,
+    SignInLink,
+    UsedChallenge,
+)
+from restante.models.notifications import SubscribeTicket
+from restante.models.sources import SourceSecret
+from restante.models.stats import InboxHistory, Sample, TenantHistory
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
@@ -18,66 +59,56 @@ from restante.quarantine import remaining
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
-from restante.storage.tables import accounts as accounts_tables
-from restante.storage.tables import auth as auth_tables
-from restante.storage.tables import inbox as inbox_tables
-from restante.storage.tables import webhooks as webhooks_tables
-from restante.storage.tables.coordination import assignment_sticky, room, room_post
-from restante.storage.tables.notifications import subscribe_ticket
-from restante.storage.tables.quarantine import triage_job
-from restante.storage.tables.sources import source_secret
-from restante.storage.tables.stats import commit_mark, inbox_history, sample, tenant_history
-from restante.storage.types import TABLE_PREFIX
 from restante.webhooks.registration import prune_callbacks
 from restante_server.jobs.base import Job, JobResult
 
 EXPIRY_COLUMNS = (
-    (inbox_tables.idempotency_key.c.expires_at, timedelta(0)),
-    (inbox_tables.publication_key.c.expires_at, timedelta(0)),
-    (inbox_tables.kept_payload.c.expires_at, timedelta(0)),
+    (IdempotencyKey.expires_at, timedelta(0)),
+    (PublicationKey.expires_at, timedelta(0)),
+    (KeptPayload.expires_at, timedelta(0)),
     # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
-    (inbox_tables.claim_record.c.created_at, timedelta(days=2)),
-    (auth_tables.signature_nonce.c.expires_at, timedelta(0)),
+    (ClaimRecord.created_at, timedelta(days=2)),
+    (SignatureNonce.expires_at, timedelta(0)),
     # Expired and revoked keys can no longer be used.
-    (auth_tables.signing_key.c.expires_at, timedelta(days=1)),
-    (auth_tables.signing_key.c.revoked_at, timedelta(days=1)),
-    (auth_tables.oauth_client.c.expires_at, timedelta(0)),
-    (auth_tables.used_assertion.c.expires_at, timedelta(0)),
-    (auth_tables.revoked_token.c.expires_at, timedelta(0)),
-    (accounts_tables.server_key.c.verifies_until, timedelta(0)),
-    (subscribe_ticket.c.expires_at, timedelta(0)),
-    (accounts_tables.oidc_transaction.c.expires_at, timedelta(0)),
-    (accounts_tables.used_challenge.c.expires_at, timedelta(0)),
+    (SigningKey.expires_at, timedelta(days=1)),
+    (SigningKey.revoked_at, timedelta(days=1)),
+    (OAuthClient.expires_at, timedelta(0)),
+    (UsedAssertion.expires_at, timedelta(0)),
+    (RevokedToken.expires_at, timedelta(0)),
+    (ServerKey.verifies_until, timedelta(0)),
+    (SubscribeTicket.expires_at, timedelta(0)),
+    (OidcTransaction.expires_at, timedelta(0)),
+    (UsedChallenge.expires_at, timedelta(0)),
     # For one day, a form from an expired session is saved for the operator's next sign-in.
-    (accounts_tables.operator_session.c.expires_at, timedelta(days=1)),
-    (accounts_tables.form_draft.c.expires_at, timedelta(0)),
+    (MemberSession.expires_at, timedelta(days=1)),
+    (FormDraft.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.
-    (auth_tables.device_authorization.c.expires_at, timedelta(days=1)),
-    (auth_tables.authorization_code.c.expires_at, timedelta(days=1)),
-    (accounts_tables.sign_in_link.c.expires_at, timedelta(days=1)),
-    (auth_tables.refresh_token.c.expires_at, timedelta(days=1)),
-    (accounts_tables.failed_attempt.c.window_started_at, timedelta(days=1)),
+    (DeviceAuthorization.expires_at, timedelta(days=1)),
+    (AuthorizationCode.expires_at, timedelta(days=1)),
+    (SignInLink.expires_at, timedelta(days=1)),
+    (RefreshToken.expires_at, timedelta(days=1)),
+    (FailedAttempt.window_started_at, timedelta(days=1)),
     # The alert for a growing backlog looks back the furthest, up to 20 minutes.
-    (sample.c.sampled_at, timedelta(hours=1)),
-    (commit_mark.c.marked_at, MARK_RETENTION),
-    (tenant_history.c.expires_at, timedelta(0)),
-    (inbox_history.c.expires_at, timedelta(0)),
-    (webhooks_tables.callback_secret.c.signs_until, timedelta(0)),
-    (webhooks_tables.callback_challenge.c.sent_at, timedelta(days=1)),
-    (webhooks_tables.callback_host.c.challenged_at, timedelta(days=1)),
-    (webhooks_tables.callback_response.c.expires_at, timedelta(0)),
-    (source_secret.c.expires_at, timedelta(0)),
+    (Sample.sampled_at, timedelta(hours=1)),
+    (CommitMark.marked_at, MARK_RETENTION),
+    (TenantHistory.expires_at, timedelta(0)),
+    (InboxHistory.expires_at, timedelta(0)),
+    (CallbackSecret.signs_until, timedelta(0)),
+    (CallbackChallenge.sent_at, timedelta(days=1)),
+    (CallbackHost.challenged_at, timedelta(days=1)),
+    (CallbackResponse.expires_at, timedelta(0)),
+    (SourceSecret.expires_at, timedelta(0)),
     # After this, the next assignment with the same key is routed from scratch.
-    (assignment_sticky.c.last_used_at, timedelta(days=90)),
+    (AssignmentSticky.last_used_at, timedelta(days=90)),
 )
 """Timestamp columns, each with how long after that time its row is deleted."""
 
-EVENT_RETENTION_COLUMNS = (webhooks_tables.callback_attempt.c.at, room_post.c.created_at)
+EVENT_RETENTION_COLUMNS = (CallbackAttempt.at, RoomPost.created_at)
 """Timestamp columns whose rows are kept for as long as events are."""
 
 _WITH_DEPENDENT_ROWS = {
-    room.c.empty_since: prune_rooms,
-    webhooks_tables.callback.c.removed_at: prune_callbacks,
+    Room.empty_since: prune_rooms,
+    Callback.removed_at: prune_callbacks,
 }
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
@@ -85,8 +116,8 @@ _DUE = DueQuery(
     *(column for column, _ in EXPIRY_COLUMNS),
     *EVENT_RETENTION_COLUMNS,
     *_WITH_DEPENDENT_ROWS,
-    triage_job.c.finished_at,
-    inbox_tables.lease_lapse.c.report_at,
+    BulkJob.finished_at,
+    LeaseLapse.report_at,
 )
 
 
@@ -108,11 +139,11 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
         is_due = column in ages and ages[column] >= retention
         name = column.table.name.removeprefix(TABLE_PREFIX)
         deleted[name] = job.database.run(prune_rows) if is_due else 0
-    has_old_jobs = ages.get(triage_job.c.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
+    has_old_jobs = ages.get(BulkJob.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
     deleted["triage_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
     deleted["notification"] = job.database.run(notifications.run)
     deleted["self_test"] = job.database.run(prune_self_tests)
-    if ages.get(inbox_tables.lease_lapse.c.report_at, timedelta.min) >= timedelta(0):
+    if ages.get(LeaseLapse.report_at, timedelta.min) >= timedelta(0):
         job.database.run(report_overdue_quarantines)
     deleted["node"] = job.database.run(prune_nodes)
     deleted["more"] = int(

@@ -7,10 +7,11 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
 
+from sqlalchemy.orm import Session
+
 from restante.lifecycle import Trigger
 from restante.operations import clock_repair
 from restante.schedules.occurrences import correct_schedules
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante_server.jobs.base import Job, JobResult, log
 

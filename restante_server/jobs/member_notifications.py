@@ -6,8 +6,8 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 
 from restante.errors import DatabaseRewound
 from restante.member_notifications.notifier import Attempt, MemberNotifier
+from restante.models.members import MemberChannel
 from restante.storage.due import DueQuery
-from restante.storage.tables.accounts import member_channel
 from restante_server.jobs.base import Job, JobResult, log_failure
 
 MEMBERS_PER_PASS = 20
@@ -24,7 +24,7 @@ class MemberNotificationJob(Job):
     """
 
     def __init__(self, notifier: MemberNotifier) -> None:
-        due = DueQuery(member_channel.c.due_at)
+        due = DueQuery(MemberChannel.due_at)
         super().__init__(notifier.database, "member_notifications", 5.0, due=due)
         self._notifier = notifier
         self._threads = ThreadPoolExecutor(MAX_THREADS, thread_name_prefix="restante-notify")

@@ -11,10 +11,11 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from sqlalchemy.orm import Session
+
 from restante.notifications.hub import Deduplicator, Hub
 from restante.notifications.notify import Notification
 from restante.notifications.tailer import MAX_ROWS, Tailer
-from restante.session import Session
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
 from restante_server.run_dir import HostLock

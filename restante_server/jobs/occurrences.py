@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import chain
 
+from restante.ids import Prefix, encode_id
 from restante.schedules import occurrences
-from restante.storage.ids import Prefix, encode_id
 from restante_server.jobs.base import Job, JobResult, log_failure
 from restante_server.jobs.turns import Turns
 
@@ -52,7 +52,7 @@ def _publish(
         return ()
     try:
         result = job.database.run(
-            partial(occurrences.publish_occurrences, occurrences=batch, wait=wait)
+            partial(occurrences.publish_occurrences, occurrences=batch, wait=wait), delivery=True
         )
     except Exception as error:  # noqa: BLE001 - Even a bug must not stop the other schedules.
         if len(batch) > 1:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 
 from sqlalchemy.exc import SQLAlchemyError
+from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import end_hours
 from restante.audit.repeats import RepeatSummarizer
@@ -22,7 +23,6 @@ from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import incarnation
 from restante.quarantine import runner
-from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.mysql.rewind import RewindDetector

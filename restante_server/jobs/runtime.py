@@ -24,6 +24,10 @@ from pathlib import Path
 from restante.inbox.timers import DUE_TIMERS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
+from restante.models.accounts import Client
+from restante.models.bulk import BulkJob
+from restante.models.coordination import Assignment
+from restante.models.schedules import Schedule
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.peers import LocalPeers
@@ -34,10 +38,6 @@ from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.due import DueQuery
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.quarantine import triage_job
-from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
 from restante_server.config import Settings
@@ -82,10 +82,10 @@ def make_maintenance_jobs(
         job("pruner", min(60.0, tenth_of_retention), prune),
         job("sampler", stats.SAMPLE_SECONDS, partial(stats.write_sample, snapshot=depths)),
         job("key_rotation", 60.0, passes.rotate_server_keys),
-        job("triage", 2.0, passes.advance_triage_job, due=DueQuery(triage_job.c.due_at)),
-        job("assignments", 5.0, passes.reroute_assignments, due=DueQuery(assignment.c.due_at)),
-        job("schedules", 5.0, publish_due_occurrences, due=DueQuery(schedule.c.due_at)),
-        job("throttles", 60.0, passes.end_throttles, due=DueQuery(principal.c.claim_hour_ends_at)),
+        job("triage", 2.0, passes.advance_triage_job, due=DueQuery(BulkJob.due_at)),
+        job("assignments", 5.0, passes.reroute_assignments, due=DueQuery(Assignment.due_at)),
+        job("schedules", 5.0, publish_due_occurrences, due=DueQuery(Schedule.due_at)),
+        job("throttles", 60.0, passes.end_throttles, due=DueQuery(Client.claim_hour_ends_at)),
     ]
     if relay is not None:
         jobs += [WebhookJob(relay), job("challenges", 60.0, partial(send_challenges, relay=relay))]

@@ -15,6 +15,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
+from sqlalchemy.orm import Session
+
+from restante.ids import Prefix, encode_id
 from restante.inbox.timers import oldest_due
 from restante.notifications.notify import record_change
 from restante.notifications.tailer import find_last_id
@@ -25,9 +28,7 @@ from restante.reporting.stats.depths import InboxDepth, list_sampled_tenants, me
 from restante.reporting.stats.inbox_history import write_depth_history
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.stats.tenant_history import write_tenant_depths
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics

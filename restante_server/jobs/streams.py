@@ -15,9 +15,9 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from restante.auth.authenticator import reauthorize_streams
 from restante.errors import RestanteError
+from restante.ids import new_id
 from restante.notifications import registry
 from restante.notifications.presence import Activity, PresenceBuffer
-from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
 from restante_server.streams import EndReason, OpenStreams, Stream

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.egress.client import Egress
+from restante.models.callbacks import Callback
 from restante.storage.due import DueQuery
-from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress, Relay
@@ -72,7 +72,7 @@ class WebhookJob(Job):
     """
 
     def __init__(self, relay: Relay) -> None:
-        super().__init__(relay.database, "webhooks", 1.0, due=DueQuery(callback.c.due_at))
+        super().__init__(relay.database, "webhooks", 1.0, due=DueQuery(Callback.due_at))
         self._relay = relay
         self._threads = ThreadPoolExecutor(MAX_LEASES, thread_name_prefix="restante-webhook")
         self._running: dict[Future[int], CallbackLease] = {}

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from restante.ids import Prefix, decode_id
 from restante.lifecycle import State
-from restante.storage.ids import Prefix, decode_id
 from restante_server.leak_test.child import POISON_ATTEMPTS, POISON_INTERVAL, read_journal
 from restante_server.leak_test.sandbox import GuaranteeViolated, Sandbox, SandboxInbox, expect
 

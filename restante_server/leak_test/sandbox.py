@@ -10,26 +10,27 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from sqlalchemy import Engine, inspect, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.errors import RestanteError
+from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Settlement, SettleResult, settle_one
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
+from restante.models.accounts import Tenant
+from restante.models.inbox import InboxEvent
+from restante.models.members import Member
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage import migrate as schema
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import operator, tenant
-from restante.storage.tables.inbox import agent_inbox
 from restante.storage.transaction import Database
 from restante_server import migrate
 
@@ -100,8 +101,8 @@ class SandboxInbox:
 
     def rows(self) -> list[Any]:
         """Return the inbox's rows, ordered by sequence number."""
-        query = select(agent_inbox).where(agent_inbox.c.recipient_id == self.agent.id)
-        ordered = query.order_by(agent_inbox.c.sequence_number)
+        query = select(InboxEvent.__table__).where(InboxEvent.recipient_id == self.agent.id)
+        ordered = query.order_by(InboxEvent.sequence_number)
         return list(self.run(lambda session: session.execute(ordered).all()))
 
 
@@ -153,10 +154,12 @@ def create_sandbox(engine: Engine, migrations: Path, seed: int) -> Sandbox:
 def _require_unused(session: Session) -> None:
     connection = session.connection()
     tables = set(inspect(connection).get_table_names())
-    names = connection.execute(select(tenant.c.name)).scalars() if tenant.name in tables else ()
+    names = (
+        connection.execute(select(Tenant.name)).scalars() if Tenant.__tablename__ in tables else ()
+    )
     foreign_names = [name for name in names if not name.startswith(TENANT_PREFIX)]
-    if operator.name in tables:
-        foreign_names += list(connection.execute(select(operator.c.email).limit(1)).scalars())
+    if Member.__tablename__ in tables:
+        foreign_names += list(connection.execute(select(Member.email).limit(1)).scalars())
     if foreign_names or ("restante_node" in tables and count_live_nodes(session)):
         raise NotDisposable(
             f"The database is in use ({', '.join(foreign_names[:3]) or 'a server is running'}). "
@@ -165,7 +168,7 @@ def _require_unused(session: Session) -> None:
 
 
 def _create_tenant(session: Session, database: Database, rng: random.Random) -> Sandbox:
-    name = f"{TENANT_PREFIX}{rng.getrandbits(32):08x}-{copy.checksum_table(session, tenant).rows}"
+    name = f"{TENANT_PREFIX}{rng.getrandbits(32):08x}-{copy.checksum_table(session, Tenant.__table__).rows}"
     created = create_tenant(session, name, require_signatures=False)
     create_project(session, created.id, PROJECT)
     scopes = sorted(str(scope) for scope in SERVICE_SCOPES)

@@ -10,18 +10,18 @@ from typing import Any
 
 from sqlalchemy import Engine, Table, event, insert, inspect, update
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
-from restante.session import Session
+from restante.models.inbox import (
+    ClaimRecord,
+    IdempotencyKey,
+    InboxEvent,
+    PublicationKey,
+    QueueEntry,
+)
 from restante.storage.clock import database_now
 from restante.storage.mysql.batch import SEPARATOR
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    claim_record,
-    idempotency_key,
-    publication_key,
-    queue_entry,
-)
 from restante_server.leak_test.sandbox import Sandbox, expect
 
 CLAIM_INDEX = ["recipient_id", "project_id", "state", "rank", "sequence_number"]
@@ -52,7 +52,7 @@ def check_unique_idempotency(sandbox: Sandbox) -> str:
         "result_ids": b"",
         "claim_ref": bytes(16),
     }
-    for table in (idempotency_key, publication_key, claim_record):
+    for table in (IdempotencyKey.__table__, PublicationKey.__table__, ClaimRecord.__table__):
 
         def insert_twice(session: Session, table: Table = table) -> None:
             now = database_now(session)
@@ -68,12 +68,13 @@ def check_unique_idempotency(sandbox: Sandbox) -> str:
 
 def check_claim_index(sandbox: Sandbox) -> str:
     """Check for the index that lets a claim read and lock only the events it takes."""
-    key = inspect(sandbox.database.engine).get_pk_constraint(queue_entry.name)
+    key = inspect(sandbox.database.engine).get_pk_constraint(QueueEntry.__tablename__)
     columns = ", ".join(CLAIM_INDEX)
     expect(
-        key["constrained_columns"] == CLAIM_INDEX, f"{queue_entry.name} has no index on {columns}"
+        key["constrained_columns"] == CLAIM_INDEX,
+        f"{QueueEntry.__tablename__} has no index on {columns}",
     )
-    return f"{queue_entry.name} has an index on {columns}"
+    return f"{QueueEntry.__tablename__} has an index on {columns}"
 
 
 def check_row_constraints(sandbox: Sandbox) -> str:
@@ -83,8 +84,8 @@ def check_row_constraints(sandbox: Sandbox) -> str:
     now = inbox.run(database_now)
     row = dict(inbox.rows()[0]._mapping)  # noqa: SLF001 - It is public in SQLAlchemy.
     invalid = {
-        "a duplicate sequence number": insert(agent_inbox).values(row | {"event_id": bytes(16)}),
-        "a duplicate event ID": insert(agent_inbox).values(row | {"sequence_number": 2**40}),
+        "a duplicate sequence number": insert(InboxEvent).values(row | {"event_id": bytes(16)}),
+        "a duplicate event ID": insert(InboxEvent).values(row | {"sequence_number": 2**40}),
         "a claim without a deadline": _build_update(row, state=State.CLAIMED, consumer="x"),
         "a claim without a consumer": _build_update(row, state=State.CLAIMED, claim_expires_at=now),
         "a completed event without finished_at": _build_update(
@@ -117,7 +118,7 @@ def _is_rejected(sandbox: Sandbox, work: Any) -> bool:
 
 
 def _build_update(row: dict[str, Any], **values: Any) -> Any:
-    return update(agent_inbox).filter_by(event_id=row["event_id"]).values(**values)
+    return update(InboxEvent).filter_by(event_id=row["event_id"]).values(**values)
 
 
 class DeletionMonitor:

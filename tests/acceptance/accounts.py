@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
+from restante.ids import Prefix, encode_id
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 from tests.acceptance.system import SystemUnderTest
 

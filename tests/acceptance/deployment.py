@@ -16,7 +16,7 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.ids import Prefix, encode_id, new_id
 from restante.storage.transaction import Database
 from testkit.serving import Served
 from tests.support.listening import Listener

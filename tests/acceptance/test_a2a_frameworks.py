@@ -18,8 +18,8 @@ import httpx
 import pytest
 import trustme
 
+from restante.models.notifications import OpenStream
 from restante.storage.loading import count_rows
-from restante.storage.tables.notifications import open_stream
 from testkit.ports import free_port
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
@@ -111,7 +111,9 @@ def test_wait_ends_when_the_caller_leaves_or_the_server_stops(
     server: Deployment, token: str
 ) -> None:
     def count_streams() -> int:
-        return server.database.run(lambda session: count_rows(session, open_stream.select()))
+        return server.database.run(
+            lambda session: count_rows(session, OpenStream.__table__.select())
+        )
 
     with httpx.Client(base_url=server.served.url) as http:
         with send(http, server, token, "work 300"):  # The agent has a stream too.

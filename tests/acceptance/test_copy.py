@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from sqlalchemy import insert
 
+from restante.ids import new_id
+from restante.models.notifications import Node
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
-from restante.storage.ids import new_id
-from restante.storage.tables.notifications import node
 from restante.storage.transaction import Database
 from testkit.serving import RestanteCommand, Served
 from tests.acceptance.deployment import Deployment, call, fetch_token
@@ -79,7 +79,7 @@ def test_copy_rejects_served_identical_or_unusable_database(tmp_path: Path) -> N
     new.upgrade()
     engine = make_engine(urls[0])
     Database(engine).run(
-        lambda s: s.execute(insert(node).values(node_id=new_id(), seen_at=database_now(s)))
+        lambda s: s.execute(insert(Node).values(node_id=new_id(), seen_at=database_now(s)))
     )
     engine.dispose()
     for command, target, expected in (

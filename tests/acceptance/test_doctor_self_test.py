@@ -16,12 +16,12 @@ import pytest
 from click.testing import CliRunner
 from sqlalchemy import delete, func, make_url, select
 
+from restante.models import metadata
+from restante.models.notifications import Notification
 from restante.notifications.notify import NO_PROJECT
 from restante.operations.self_test import LIFETIME, create_self_test
 from restante.reporting.stats.depths import measure_depths
 from restante.storage.engine import make_engine
-from restante.storage.tables import metadata
-from restante.storage.tables.notifications import notification
 from restante.storage.transaction import Database
 from restante_server.cli import main
 from testkit.serving import RestanteCommand, Served
@@ -94,7 +94,7 @@ def test_concurrent_doctors_beside_a_server_leave_no_rows_or_metrics(
     assert "completion_seconds_count 0.0" in metrics
     served.stop()
     with installation.engine.begin() as connection:  # These rows only wake the server's own jobs.
-        connection.execute(delete(notification).where(notification.c.recipient_id == NO_PROJECT))
+        connection.execute(delete(Notification).where(Notification.recipient_id == NO_PROJECT))
     assert filled_tables(installation) <= SERVERS_OWN
 
 

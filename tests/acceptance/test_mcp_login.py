@@ -20,9 +20,11 @@ from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
+from sqlalchemy import delete, update
 
+from restante.models.accounts import Tenant
+from restante.models.auth import ServerKey
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import server_key, tenant
 from testkit.processes import die_with_parent
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import skip_if_unavailable
@@ -140,7 +142,7 @@ def test_client_logs_in_and_handles_an_event(
 ) -> None:
     agent = world.agent("acme", "laptop", verbs("main"))
     (event,) = agent.publish(agent)
-    signatures = tenant.update().values(require_signatures=True)
+    signatures = update(Tenant).values(require_signatures=True)
     world.state.database.run(lambda s: s.execute(signatures))
     browser, home, log = (
         signed_in(world, role=Role.TENANT_ADMIN),
@@ -191,7 +193,7 @@ def test_client_logs_in_and_handles_an_event(
                 else:  # Claude Code does not ask for the URL when its output is a file.
                     urllib.request.urlopen(approve(), timeout=60).close()
         else:  # The first access token stops working, so the client has to refresh it.
-            world.state.database.run(lambda s: s.execute(server_key.delete()))
+            world.state.database.run(lambda s: s.execute(delete(ServerKey)))
             world.state.database.run(world.state.token_keys.ensure_signing_key)
         with run_in_terminal(find_commands(program.name, "Claim the events"), env, log):
             pass

@@ -11,8 +11,8 @@ from sqlalchemy import update
 
 from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
+from restante.models.members import MemberChannel
 from restante.storage.engine import make_engine
-from restante.storage.tables.accounts import member_channel
 from testkit.serving import SECRET_KEY, Served, scratch
 from testkit.waiting import wait_until
 from tests.restante.member_notifications.test_notifier import Team
@@ -30,7 +30,7 @@ def database(backend: str, migrated_database_url: str) -> Iterator[TestDatabase]
 def skip_to_next_check(team: Team) -> None:
     """Make the member's check due, and wait until a server has run it. No attempt may be running."""
     past = team.channel.saved_at
-    team.database.run(lambda s: s.execute(update(member_channel).values(due_at=past)))
+    team.database.run(lambda s: s.execute(update(MemberChannel).values(due_at=past)))
     wait_until(lambda: team.channel.due_at != past, "the next check")
 
 

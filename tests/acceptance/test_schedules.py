@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 from sqlalchemy import func, select
 
+from restante.ids import Prefix, encode_id
+from restante.models.schedules import Schedule
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
 from testkit.factories import Tenant, make_tenant
 from testkit.serving import ROOT, RestanteProcess, environment
@@ -40,7 +40,7 @@ def tenant(migrated_database_url: str) -> Iterator[Tenant]:
 def count_due(tenant: Tenant) -> int:
     return tenant.database.run(
         lambda s: s.execute(
-            select(func.count()).where(schedule.c.next_at <= database_now(s))
+            select(func.count()).where(Schedule.next_at <= database_now(s))
         ).scalar_one()
     )
 

@@ -18,10 +18,10 @@ from sqlalchemy import update
 
 from restante.accounts.tenants import find_tenant
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.ids import Prefix, decode_id
+from restante.models.auth import ServerKey
 from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import server_key
 from restante.storage.transaction import Database
 from testkit.serving import SECRET_KEY, RestanteCommand, Served
 from testkit.signer import Signer
@@ -196,7 +196,7 @@ def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:
     database = upgraded(migrated_database_url)
     command = RestanteCommand(migrated_database_url)
     (first,) = command.json("keys", "rotate")["created"]
-    aged = update(server_key).values(created_at=database.run(database_now) - timedelta(days=35))
+    aged = update(ServerKey).values(created_at=database.run(database_now) - timedelta(days=35))
     database.run(lambda s: s.execute(aged))
     database.engine.dispose()
     command.environment["RESTANTE_KEY_ROTATION_DAYS"] = "40"

@@ -10,8 +10,8 @@ from uuid import uuid4
 
 from sqlalchemy import select
 
+from restante.models.inbox import InboxOutage
 from restante.storage.engine import make_engine
-from restante.storage.tables.inbox import inbox_outage
 from restante_agent.api_types.inbox import EventDetail
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
@@ -118,7 +118,7 @@ class UnattendedSystem:
     def read_outage_reason(self) -> str:
         """Return the reason that the console would show. The API does not have it."""
         with self._engine.connect() as connection:
-            return str(connection.execute(select(inbox_outage.c.reason)).scalar_one())
+            return str(connection.execute(select(InboxOutage.reason)).scalar_one())
 
     def wait_for_notifications(self, count: int) -> list[Json]:
         """Return all messages that the member has received, once there are at least `count`."""

@@ -52,7 +52,7 @@ def test_the_engine_reads_no_wall_clock() -> None:
         *("time.time", "time.time_ns", "time.localtime", "time.gmtime"),
     }
     # SQLite uses the process's clock. The time prefix of an ID does not affect delivery order.
-    allowed = ("restante/storage/clock.py", "restante/storage/ids.py")
+    allowed = ("restante/storage/clock.py", "restante/ids.py")
     assert not find_uses(
         ENGINE,
         lambda used: used in clocks or used.removeprefix("datetime.") in clocks,

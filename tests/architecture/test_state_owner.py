@@ -9,7 +9,7 @@ import pytest
 
 from tests.architecture.sources import SERVER, files, name, tree
 
-_TABLE = r"(?:\w+\.)*(?:agent_inbox|scheduled_event)"
+_TABLE = r"(?:\w+\.)*(?:InboxEvent|ScheduledEvent)(?:\.__table__)?"
 WRITE = re.compile(
     rf"(?:update|insert)\w*\({_TABLE}\b|{_TABLE}\.(?:update|insert)\(|update_by_pk\(\)"
     r"|(?:update|into) `?restante_(?:agent_inbox|scheduled_event)",
@@ -64,10 +64,10 @@ def test_only_the_owners_write_the_state_of_events() -> None:
 @pytest.mark.parametrize(
     "source",
     [
-        "update(agent_inbox).values(state=7)",
-        "scheduled_event.update().values({scheduled_event.c.state: 7})",
+        "update(InboxEvent).values(state=7)",
+        "ScheduledEvent.__table__.update().values({ScheduledEvent.state: 7})",
         "_MARK = rows.update_by_pk()\ndef f(): execute(_MARK, {'state': 7})",
-        "BulkInsert(agent_inbox, 'state')",
+        "BulkInsert(InboxEvent, 'state')",
         "text('UPDATE restante_agent_inbox SET state = 7')",
     ],
 )

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from restante.storage.tables.auth import device_authorization as device
-from restante.storage.tables.auth import refresh_family
+from sqlalchemy import update
+
+from restante.models.auth import DeviceAuthorization, Login
 from restante.tokens import hash_secret
 from tests.attacks.http_client import Response
 from tests.attacks.operators import new_operator
@@ -49,11 +50,11 @@ def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, A
 
 def change_device(who: Attacker, code: str, **values: Any) -> None:
     """Update the device authorization row, to simulate the passage of time."""
-    own = device.c.device_code_hash == hash_secret(code)
-    who.target_server.change(device.update().where(own).values(**values))
+    own = DeviceAuthorization.device_code_hash == hash_secret(code)
+    who.target_server.change(update(DeviceAuthorization).where(own).values(**values))
 
 
 def change_login(who: Attacker, **values: Any) -> None:
     """Update all logins of the agent, to simulate the passage of time."""
-    own = refresh_family.c.principal_id == who.raw
-    who.target_server.change(refresh_family.update().where(own).values(**values))
+    own = Login.principal_id == who.raw
+    who.target_server.change(update(Login).where(own).values(**values))

@@ -11,8 +11,8 @@ from sqlalchemy import update
 
 from restante.accounts.operators import invite_operator
 from restante.auth.login.sessions import LoginMethod, begin_session
+from restante.models.members import Member
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import operator
 from tests.attacks.http_client import FORM, HttpClient, Response, new_address
 from tests.attacks.target_server import Tenant
 
@@ -56,9 +56,7 @@ def new_operator(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Operator:
     """Create an operator of the tenant who has just signed in."""
     target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
     who = target_server.run(lambda s: invite_operator(s, tenant.id, email=email, role=role))
-    target_server.change(
-        update(operator).where(operator.c.operator_id == who.id).values(status="active")
-    )
+    target_server.change(update(Member).where(Member.operator_id == who.id).values(status="active"))
     session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
     return Operator(
         who.id, who.public_id, session, target_server.http(new_address()), target_server.issuer

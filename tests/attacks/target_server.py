@@ -20,9 +20,9 @@ from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.audit import AuditEntry
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.audit import audit_entry
 from restante.storage.transaction import Database
 from testkit.serving import SECRET_KEY
 from tests.attacks.http_client import Fields, HttpClient, Response, basic, bearer
@@ -81,10 +81,10 @@ class TargetServer:
 
     def audited(self, action: str, target: str | None = None) -> list[Any]:
         """Return the audit entries of an action, oldest first."""
-        wanted = select(audit_entry).where(audit_entry.c.action == action)
+        wanted = select(AuditEntry.__table__).where(AuditEntry.action == action)
         if target is not None:
-            wanted = wanted.where(audit_entry.c.target == target)
-        return self.run(lambda s: list(s.execute(wanted.order_by(audit_entry.c.at)).all()))
+            wanted = wanted.where(AuditEntry.target == target)
+        return self.run(lambda s: list(s.execute(wanted.order_by(AuditEntry.at)).all()))
 
 
 @dataclass

@@ -9,7 +9,7 @@ from datetime import timedelta
 from hashlib import sha256
 
 import pytest
-from sqlalchemy import select
+from sqlalchemy import delete, select, update
 
 from restante.auth.oauth.device_approval import (
     MAX_WRONG_CODES,
@@ -17,9 +17,8 @@ from restante.auth.oauth.device_approval import (
     USER_CODE_ALPHABET,
     USER_CODE_LENGTH,
 )
+from restante.models.auth import DeviceAuthorization, FailedAttempt
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import failed_attempt
-from restante.storage.tables.auth import device_authorization as device
 from restante.tokens import hash_secret
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import DEVICE, begin, change_device, poll
@@ -43,7 +42,9 @@ def manager(acme: Tenant) -> Operator:
 
 
 def row_of(bob: Attacker, code: str) -> object:
-    wanted = select(device).where(device.c.device_code_hash == hash_secret(code))
+    wanted = select(DeviceAuthorization.__table__).where(
+        DeviceAuthorization.device_code_hash == hash_secret(code)
+    )
     return bob.target_server.run(lambda s: s.execute(wanted).one())
 
 
@@ -124,7 +125,7 @@ def test_jo_080_user_code_guessing_is_rate_limited(
     bob: Attacker, acme: Tenant, manager: Operator
 ) -> None:
     """The limits per minute are 10 per operator or address, and 200 per tenant."""
-    bob.target_server.change(failed_attempt.delete())
+    bob.target_server.change(delete(FailedAttempt))
     code = begin(bob)["user_code"]
     csrf = csrf_of(manager)
     for _ in range(MAX_WRONG_CODES):
@@ -140,15 +141,15 @@ def test_jo_080_user_code_guessing_is_rate_limited(
     assert beside.post("/device", user_code=code).status == 429
     # Many operators from many addresses have used all but two of the tenant's attempts.
     subject = f"user_code:{acme.id.hex()}"
-    together = failed_attempt.c.subject_hash == sha256(subject.encode()).digest()
-    counted = failed_attempt.update().where(together)
+    together = FailedAttempt.subject_hash == sha256(subject.encode()).digest()
+    counted = update(FailedAttempt).where(together)
     bob.target_server.change(counted.values(failures=MAX_WRONG_CODES_PER_TENANT - 2))
     for _ in range(2):
         assert new_operator(acme).approve("BCDFG-BCDFG").status == 404
     assert new_operator(acme).approve(code).status == 429
     # The guesses allowed during a code's lifetime succeed with a probability of at most 2^-32.
     assert len(USER_CODE_ALPHABET) ** USER_CODE_LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
-    bob.target_server.change(failed_attempt.delete())
+    bob.target_server.change(delete(FailedAttempt))
     assert manager.approve(code).status == 200
 
 

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from sqlalchemy import update
 
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import remove_server_key, rotate_keys
+from restante.models.auth import ServerKey
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import server_key
 from testkit.serving import SECRET_KEY
 from testkit.waiting import wait_until
 from tests.attacks.clients import algorithm, register_key
@@ -101,7 +102,7 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     assert len(published) > 1
     assert old in published
     assert header_of(alice.signed_in().token)["kid"] == old
-    now, row = target_server.run(database_now), server_key.update().where(server_key.c.kid == old)
+    now, row = target_server.run(database_now), update(ServerKey).where(ServerKey.kid == old)
     target_server.change(row.values(signs_until=now - timedelta(seconds=1)))
     newer = alice.signed_in()
     assert header_of(newer.token)["kid"] in published - {old}

@@ -8,12 +8,12 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models import metadata
+from restante.models.accounts import Client
+from restante.models.auth import Login, RefreshToken
 from restante.storage.clock import database_now
-from restante.storage.tables import metadata
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.auth import refresh_family, refresh_token
 from testkit.waiting import wait_until
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
@@ -38,11 +38,11 @@ def later(bob: Attacker, seconds: float) -> None:
 
     def move(session: Session) -> None:
         connection = session.connection()
-        for row in connection.execute(select(refresh_token)).all():
+        for row in connection.execute(select(RefreshToken.__table__)).all():
             if row.used_at is not None:
                 earlier = row.used_at - timedelta(seconds=seconds)
-                own = refresh_token.c.token_hash == row.token_hash
-                connection.execute(refresh_token.update().where(own).values(used_at=earlier))
+                own = RefreshToken.token_hash == row.token_hash
+                connection.execute(update(RefreshToken).where(own).values(used_at=earlier))
 
     bob.target_server.run(move)
 
@@ -100,10 +100,8 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
         assert [response.status for response in responses] == [200, 200]
         (token,) = {response.json["refresh_token"] for response in responses}
     assert bob.target_server.audited("refresh.reuse", bob.id) == []
-    living = select(refresh_token.c.token_hash).join(
-        refresh_family, refresh_family.c.family_id == refresh_token.c.family_id
-    )
-    mine = refresh_family.c.principal_id == bob.raw, refresh_token.c.used_at.is_(None)
+    living = select(RefreshToken.token_hash).join(Login, Login.family_id == RefreshToken.family_id)
+    mine = Login.principal_id == bob.raw, RefreshToken.used_at.is_(None)
     assert len(bob.target_server.run(lambda s: s.execute(living.where(*mine)).all())) == 1
 
 
@@ -155,7 +153,7 @@ def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
 
 def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
     token = log_in(bob)["refresh_token"]
-    own = update(principal).where(principal.c.principal_id == bob.raw)
+    own = update(Client).where(Client.principal_id == bob.raw)
     bob.target_server.change(own.values(status="disabled"))
     assert refresh(bob, token).error == "400 invalid_grant"
     assert refresh(bob, token, scope="agent:b:read").error == "400 invalid_grant"

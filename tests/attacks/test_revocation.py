@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import update
 
-from restante.storage.tables.accounts import principal
+from restante.models.accounts import Client
 from testkit.serving import Served
 from testkit.waiting import wait_until
 from tests.attacks.clients import register_key
@@ -155,7 +155,7 @@ def test_jo_100_inactive_tokens_get_identical_responses(
     assert introspect(bob, login["refresh_token"]).json["active"] is True
     after = refresh(bob, login["refresh_token"]).json
     disabled = acme.agent().signed_in()
-    own = update(principal).where(principal.c.principal_id == disabled.raw)
+    own = update(Client).where(Client.principal_id == disabled.raw)
     alice.target_server.change(own.values(status="disabled"))
     responses = [
         introspect(alice, alice.with_claims(iat=now - 700, exp=now - 100)),

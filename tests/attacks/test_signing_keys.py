@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from sqlalchemy import func, select
 
-from restante.storage.tables.auth import signing_key
+from restante.models.auth import SigningKey
 from testkit.signer import b64url, number, public_jwk
 from tests.attacks.http_client import bearer
 from tests.attacks.signers import SCOPES, create_shared_secret, signing
@@ -95,7 +95,7 @@ def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> Non
 
 
 def count_stored_keys(alice: Attacker) -> int:
-    counted = select(func.count()).where(signing_key.c.principal_id == alice.raw)
+    counted = select(func.count()).where(SigningKey.principal_id == alice.raw)
     return int(alice.target_server.run(lambda s: s.execute(counted).scalar_one()))
 
 

@@ -9,8 +9,9 @@ from sqlalchemy import update
 
 from restante.accounts.operators import invite_operator
 from restante.auth.login.sessions import LoginMethod, begin_session
+from restante.models.accounts import Client
+from restante.models.members import Member
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import operator, principal
 from testkit.waiting import wait_until
 from tests.attacks.http_client import bearer
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
@@ -158,7 +159,7 @@ def test_jo_048_page_token_of_another_tenant_is_rejected(bob: Attacker, rival: A
 
 
 def status_of(target_server: Any, who: Attacker, status: str) -> None:
-    mine = update(principal).where(principal.c.principal_id == who.raw)
+    mine = update(Client).where(Client.principal_id == who.raw)
     target_server.change(mine.values(status=status))
 
 
@@ -210,7 +211,7 @@ def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attack
     for sub in (tenant_admin.public_id, "admin", "admin@example.com", "", "agt_1", as_service):
         assert mimic.stats(mimic.with_claims(sub=sub, client_id=sub)).is_invalid_token
     target_server.change(
-        update(operator).where(operator.c.operator_id == tenant_admin.id).values(status="active")
+        update(Member).where(Member.operator_id == tenant_admin.id).values(status="active")
     )
     session = target_server.run(lambda s: begin_session(s, tenant_admin, method=LoginMethod.LINK))
     cookie = {"Cookie": f"restante-session={session}"}

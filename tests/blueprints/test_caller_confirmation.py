@@ -17,16 +17,10 @@ from sqlalchemy import Executable, delete, event, insert, update
 from restante.auth.access_tokens import LIFETIME_SECONDS, Claims
 from restante.auth.authenticator import CallerChanged
 from restante.auth.rate_limits import RateLimiter
+from restante.ids import new_id
+from restante.models.accounts import Client, GrantedScope, Tenant
+from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import (
-    credential,
-    granted_scope,
-    principal,
-    server_key,
-    tenant,
-)
-from restante.storage.tables.auth import revoked_token, signing_key
 from tests.blueprints.support.signed_requests import (
     AUTHORITY,
     CLAIM,
@@ -40,13 +34,13 @@ from tests.support.databases import TestDatabase
 PAST = datetime(2020, 1, 1)
 UNAUTHENTICATED = (401, "unauthenticated")
 REVOCATIONS: dict[str, Callable[[Claims], Executable]] = {
-    "principal": lambda _: update(principal).values(status="disabled"),
-    "credential": lambda _: update(credential).values(revoked_at=PAST),
-    "token": lambda claims: insert(revoked_token).values(
+    "principal": lambda _: update(Client).values(status="disabled"),
+    "credential": lambda _: update(Credential).values(revoked_at=PAST),
+    "token": lambda claims: insert(RevokedToken).values(
         principal_id=claims.principal_id, token_id=claims.token_id, expires_at=PAST
     ),
-    "removed server key": lambda _: delete(server_key),
-    "retired server key": lambda _: update(server_key).values(verifies_until=PAST),
+    "removed server key": lambda _: delete(ServerKey),
+    "retired server key": lambda _: update(ServerKey).values(verifies_until=PAST),
 }
 
 
@@ -122,7 +116,7 @@ def test_request_of_a_changed_caller_is_rolled_back(world: World, alice: Caller)
     alice.publish(alice)
     revoke(world, alice, "principal")
     assert alice.post("A/inbox/claim", {}).status_code == 401
-    execute(world, update(principal).values(status="active"))
+    execute(world, update(Client).values(status="active"))
     assert [claimed["claim_generation"] for claimed in alice.claim()] == [1]
 
 
@@ -130,9 +124,9 @@ def test_lost_grant_and_new_signature_requirement_apply_to_the_next_request(
     world: World, alice: Caller
 ) -> None:
     alice.claim()
-    execute(world, delete(granted_scope).where(granted_scope.c.scope.like("%:read")))
+    execute(world, delete(GrantedScope).where(GrantedScope.scope.like("%:read")))
     assert status_and_slug(alice.get("A/inbox")) == (403, "insufficient-scope")
-    execute(world, update(tenant).values(require_signatures=True))
+    execute(world, update(Tenant).values(require_signatures=True))
     assert status_and_slug(alice.post("A/inbox/claim", {})) == (401, "signature-missing")
 
 
@@ -142,7 +136,7 @@ def test_ended_signing_key_is_rejected_on_the_next_request(
 ) -> None:
     signer = create_signer(alice)
     assert signed(alice, signer, "GET", "A/inbox").status_code == 200
-    execute(world, update(signing_key).values({column: PAST}))
+    execute(world, update(SigningKey).values({column: PAST}))
     assert status_and_slug(signed(alice, signer, "GET", "A/inbox")) == (
         401,
         "signature-unknown-key",
@@ -155,7 +149,7 @@ def test_repeated_transaction_uses_the_nonce_and_the_rate_limit_once(
     signer = create_signer(alice)
     alice.publish(alice)
     vars(world.state.rate_limiter).update(vars(RateLimiter(0.001)))
-    execute(world, update(tenant).values(projects_revision=new_id()))
+    execute(world, update(Tenant).values(projects_revision=new_id()))
     assert len(signed(alice, signer, "POST", "A/inbox/claim", CLAIM).json["events"]) == 1
 
 

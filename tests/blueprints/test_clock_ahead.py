@@ -13,10 +13,10 @@ from sqlalchemy import func, select, update
 
 from restante.auth.rate_limits import limit_attempts
 from restante.lifecycle import State
+from restante.models.callbacks import Callback
 from restante.operations.clock_repair import MAX_LEAD_SECONDS
 from restante.reporting.stats.samples import find_last_slot
 from restante.storage.clock import database_now
-from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job
 from testkit.factories import AgentInbox, pass_time
@@ -137,7 +137,7 @@ def test_listed_columns_are_reset_only_if_they_are_impossible(world: World) -> N
         home.agent.post("assignments", work | {"unread_timeout_seconds": 3600}).status_code == 201
     )
     retry_at = database.run(database_now) + timedelta(minutes=13)
-    asked_to_wait = update(callback).filter_by(status="active").values(failures=1, due_at=retry_at)
+    asked_to_wait = update(Callback).filter_by(status="active").values(failures=1, due_at=retry_at)
     database.run(lambda s: s.execute(asked_to_wait))
     assert correct(database) == 0
     pass_time(database, days=-30)

@@ -14,10 +14,10 @@ import pytest
 from sqlalchemy import insert
 
 from restante.accounts.projects import create_project
+from restante.ids import new_id
+from restante.models.auth import RevokedToken
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.auth import revoked_token
 from tests.blueprints.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -173,7 +173,7 @@ def test_other_revoked_tokens_of_a_principal_are_not_read(
         {"principal_id": claims.principal_id, "token_id": new_id().hex(), "expires_at": until}
         for _ in range(200)
     ]
-    world.state.database.run(lambda s: s.execute(insert(revoked_token), revoked))
+    world.state.database.run(lambda s: s.execute(insert(RevokedToken), revoked))
     read: list[Any] = []
     real = CompiledStatement.rows
 

@@ -12,8 +12,8 @@ from sqlalchemy import Engine, event, select, update
 
 from blueprints.api.endpoint import get_endpoint
 from restante.coordination.rerouting import due_assignments, run_timer
+from restante.models.bulk import BulkJob
 from restante.quarantine.runner import run_batch
-from restante.storage.tables.quarantine import triage_job
 from tests.blueprints.support.killed_requests import (
     Moment,
     count_changes,
@@ -131,7 +131,7 @@ class Home:
         (due,) = run(lambda s: due_assignments(s, limit=10))
         # The assignment is no longer due after it has been rerouted.
         yield Case("route on", lambda: (200, run(lambda s: run_timer(s, due))), RetryResult(200))
-        job_id = run(lambda s: s.execute(select(triage_job.c.job_id)).scalar_one())
+        job_id = run(lambda s: s.execute(select(BulkJob.job_id)).scalar_one())
         yield Case(
             "redrive",
             lambda: (200, run(lambda s: run_batch(s, job_id))),
@@ -195,7 +195,7 @@ def home(
         assert unread.status_code == 201, unread.text
         assert resources.agent.post(f"rooms/{resources.ids.room_id}/posts", {"content": "a"}).json
         world.pass_time(61)
-        soon = update(triage_job).values(stagger_ms=0)
+        soon = update(BulkJob).values(stagger_ms=0)
         world.state.database.run(lambda s: s.execute(soon))
         # A token's first request loads its state in a transaction of its own.
         assert {

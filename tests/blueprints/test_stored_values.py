@@ -10,8 +10,8 @@ from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.inbox import Publication, message, producer_of, publish
-from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.api.test_validation import JSON, pointers
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World, open_world

@@ -6,9 +6,9 @@ from datetime import timedelta
 
 from playwright.sync_api import Page
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.tables.accounts import operator_session
+from restante.models.members import MemberSession
 from restante.storage.transaction import Database
 
 _SESSION_TIMES = ("created_at", "seen_at", "expires_at", "sudo_at")
@@ -39,10 +39,10 @@ def age_sessions(database: Database, span: timedelta) -> None:
 
     def move_back(session: Session) -> None:
         connection = session.connection()
-        for row in connection.execute(select(operator_session)).mappings().all():
+        for row in connection.execute(select(MemberSession.__table__)).mappings().all():
             times = {name: row[name] - span for name in _SESSION_TIMES if row[name]}
             connection.execute(
-                update(operator_session).filter_by(session_id=row["session_id"]).values(times)
+                update(MemberSession).filter_by(session_id=row["session_id"]).values(times)
             )
 
     database.run(move_back)

@@ -11,22 +11,22 @@ from typing import Any
 
 from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator, Operator, invite_operator
 from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.members import Member
+from restante.models.schedules import Schedule
 from restante.permissions.roles import Role
 from restante.quarantine.runner import run_batch
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
-from restante.session import Session
 from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.accounts import operator
-from restante.storage.tables.schedules import schedule
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served
 from tests.blueprints.console.support.callbacks import add_attempts
@@ -131,7 +131,7 @@ def _create_tenant(one: SeededServer) -> None:
         email = f"{role.value.replace('_', '-')}@example.com"
         who = one.run(lambda s, i=whose, e=email, r=role: invite_operator(s, i, email=e, role=r))
         one.operators[role] = who
-    active = update(operator).values(status="active")
+    active = update(Member).values(status="active")
     one.run(lambda s: s.execute(active))
 
 
@@ -316,7 +316,7 @@ def _add_schedules(one: SeededServer, admin_service: Caller) -> str:
 
     def pause_itself(session: Session) -> None:
         now = database_now(session)
-        session.execute(update(schedule).values(next_at=now, due_at=now))
+        session.execute(update(Schedule).values(next_at=now, due_at=now))
         record_failure(session, list_due(session, limit=1)[0][0], NotFound())
 
     one.run(pause_itself)

@@ -13,7 +13,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import update
 
-from restante.storage.tables.accounts import tenant
+from restante.models.accounts import Tenant
 from testkit.processes import Process
 from testkit.waiting import wait_until
 from tests.browser.seeded_server import SeededServer, seeded_server
@@ -72,7 +72,7 @@ def run_snippets(page: Page, tmp_path: Path) -> Iterator[RunSnippets]:
 
 
 def create_agent(server: SeededServer, page: Page, name: str, *, signed: bool = True) -> None:
-    policy = update(tenant).values(require_signatures=signed)
+    policy = update(Tenant).values(require_signatures=signed)
     server.run(lambda session: session.execute(policy))
     page.goto("/inboxes")
     page.get_by_role("link", name="New agent").first.click()

@@ -9,15 +9,15 @@ from typing import Any
 import orjson
 from sqlalchemy import Connection, select
 
+from restante.ids import Prefix, encode_id
 from restante.lifecycle import STATUS_BY_STATE, State
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    event_content,
-    inbox,
-    ordering_key,
-    scheduled_event,
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventContent,
+    Inbox,
+    InboxEvent,
+    OrderingKey,
+    ScheduledEvent,
 )
 from testkit.entries import find_wrong_entries
 
@@ -55,24 +55,24 @@ class DatabaseState:
 
 def read_database_state(connection: Connection) -> DatabaseState:
     """Read the state of a database after all writers have stopped."""
-    live = select(agent_inbox, event_content.c.envelope).join(
-        event_content,
-        (agent_inbox.c.recipient_id == event_content.c.recipient_id)
-        & (agent_inbox.c.sequence_number == event_content.c.sequence_number),
+    live = select(InboxEvent.__table__, EventContent.envelope).join(
+        EventContent,
+        (InboxEvent.recipient_id == EventContent.recipient_id)
+        & (InboxEvent.sequence_number == EventContent.sequence_number),
         isouter=True,
     )
     found = [
         row
-        for query in (live, select(scheduled_event), select(archived_event))
+        for query in (live, select(ScheduledEvent.__table__), select(ArchivedEvent.__table__))
         for row in connection.execute(query)
     ]
     heads = {
         encode_id(Prefix.AGENT, row.recipient_id): row.head
-        for row in connection.execute(select(inbox.c.recipient_id, inbox.c.head))
+        for row in connection.execute(select(Inbox.recipient_id, Inbox.head))
     }
     key_heads = frozenset(
         (encode_id(Prefix.AGENT, row.recipient_id), row.head_sequence)
-        for row in connection.execute(select(ordering_key))
+        for row in connection.execute(select(OrderingKey.__table__))
         if row.head_sequence is not None
     )
     return DatabaseState(

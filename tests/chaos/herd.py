@@ -21,19 +21,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
+from restante.ids import Prefix, encode_id, new_ids
+from restante.models.accounts import Client, GrantedScope
+from restante.models.auth import Credential
+from restante.models.inbox import Inbox
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scope
-from restante.session import Session
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, encode_id, new_ids
-from restante.storage.tables.accounts import credential, granted_scope, principal
-from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
 from testkit.processes import raise_open_file_limit
 from testkit.servers import start
@@ -145,10 +146,10 @@ def _clients(session: Session, tenant_id: bytes, count: int) -> list[Authenticat
     made = create_agent(session, tenant_id, name="first", grants=SCOPES)
     ids, own = new_ids(count), new_ids(count)
     for table, key, others in (
-        (principal, "principal_id", [{"name": f"agent-{n}"} for n in range(count)]),
-        (granted_scope, "principal_id", [{}] * count),
-        (credential, "principal_id", [{"credential_id": one} for one in own]),
-        (inbox, "recipient_id", [{"epoch": one} for one in own]),
+        (Client.__table__, "principal_id", [{"name": f"agent-{n}"} for n in range(count)]),
+        (GrantedScope.__table__, "principal_id", [{}] * count),
+        (Credential.__table__, "principal_id", [{"credential_id": one} for one in own]),
+        (Inbox.__table__, "recipient_id", [{"epoch": one} for one in own]),
     ):
         query = select(table).where(table.c[key] == made.id)
         rows = [dict(row._mapping) for row in session.execute(query)]

@@ -17,8 +17,8 @@ from pathlib import Path
 
 from sqlalchemy import text
 
+from restante.ids import Prefix, decode_id, encode_id
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Database
 from testkit.ports import free_port
 from testkit.processes import Process

@@ -16,14 +16,14 @@ from typing import Any
 
 import trustme
 from sqlalchemy import delete, select
+from sqlalchemy.orm import Session
 
 from restante.audit.entries import IN_PROCESS
 from restante.egress.policy import Policy, parse_allowlist
-from restante.session import Session
+from restante.ids import Prefix, encode_id
+from restante.models.callbacks import CallbackChallenge
+from restante.models.inbox import InboxEvent
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.webhooks import callback_challenge
 from restante.storage.transaction import Database
 from restante.webhooks import registration
 from restante.webhooks.callbacks import Callback, CallbackTransition
@@ -119,7 +119,7 @@ class Webhooks:
         """Give an agent an approved webhook with a new URL."""
         with self._connect() as hooks:
             run = hooks.database.run
-            run(lambda s: s.execute(delete(callback_challenge)))  # These rows limit the rate.
+            run(lambda s: s.execute(delete(CallbackChallenge)))  # These rows limit the rate.
             agent = run(lambda s: load_delivery_permissions(s, [agent_id]))[agent_id]
             url = f"https://{HOST}:{self.receiver.port}/{next(self._paths)}"
             self.active[agent_id] = hooks.active(agent, url=url)
@@ -127,8 +127,8 @@ class Webhooks:
     def end(self, agent_id: bytes, step: CallbackTransition) -> None:
         """Remove or reject an agent's webhook, and record the claims that may still be delivered."""
         webhook = self.active[agent_id]
-        claimed = select(agent_inbox.c.event_id, agent_inbox.c.claim_generation).where(
-            agent_inbox.c.recipient_id == agent_id
+        claimed = select(InboxEvent.event_id, InboxEvent.claim_generation).where(
+            InboxEvent.recipient_id == agent_id
         )
 
         def apply(session: Session) -> dict[str, int]:

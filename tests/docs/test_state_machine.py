@@ -13,7 +13,7 @@ from restante.lifecycle import (
     State,
     Status,
 )
-from restante.storage.tables.inbox import agent_inbox, archived_event, scheduled_event
+from restante.models.inbox import ArchivedEvent, InboxEvent, ScheduledEvent
 from tests.docs import state_diagram
 from tests.docs.pages import ROOT
 from tests.restante.event_states import STATUS_CHANGES
@@ -62,7 +62,7 @@ def test_check_constraints_match_states() -> None:
     last, claimed = max(State).value, State.CLAIMED.value
     before_final, ended = min(FINAL_STATES) - 1, State.QUARANTINED.value
     assert sorted(FINAL_STATES) == list(range(before_final + 1, last + 1))
-    assert checks(agent_inbox) == {
+    assert checks(InboxEvent.__table__) == {
         "state": f"state BETWEEN {State.CLAIMABLE.value} AND {last}",
         "claimed_has_deadline": f"(state = {claimed}) = (claim_expires_at IS NOT NULL)",
         "claimed_has_consumer": f"(state = {claimed}) = (consumer IS NOT NULL)",
@@ -71,11 +71,11 @@ def test_check_constraints_match_states() -> None:
         "waiting_has_key": f"state <> {State.WAITING.value} OR key_hash IS NOT NULL",
     }
     waits, cancelled = State.SCHEDULED.value, State.CANCELLED.value
-    assert checks(scheduled_event) == {
+    assert checks(ScheduledEvent.__table__) == {
         "state": f"state IN ({waits}, {cancelled})",
         "scheduled_has_timer": f"(state = {waits}) = (due_at IS NOT NULL)",
         "finished_has_time": f"(state = {cancelled}) = (finished_at IS NOT NULL)",
     }
-    assert checks(archived_event) == {
+    assert checks(ArchivedEvent.__table__) == {
         "state": f"state BETWEEN {min(FINAL_STATES).value} AND {last}"
     }

@@ -21,8 +21,8 @@ from sqlalchemy import select
 from restante.accounts.operators import find_operator
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.inbox import timers
+from restante.models.inbox import EventHistory
 from restante.storage.engine import make_engine
-from restante.storage.tables.quarantine import event_history
 from restante.storage.transaction import Database
 from restante_agent import Publication
 from restante_agent.api_types.publishing import Receipt
@@ -152,7 +152,7 @@ class Simulation(Server):
 
     def list_timeline_kinds(self) -> list[str]:
         """Return the kinds of all events' timeline entries."""
-        return self.database.run(lambda s: list(s.scalars(select(event_history.c.kind))))
+        return self.database.run(lambda s: list(s.scalars(select(EventHistory.kind))))
 
     def create_question_inbox(self) -> Account:
         inbox = self.named_agent("approvals")

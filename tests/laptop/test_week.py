@@ -13,7 +13,7 @@ from sqlalchemy import select, update
 from restante.accounts.operators import find_operator
 from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
-from restante.storage.tables.accounts import member_channel
+from restante.models.members import MemberChannel
 from testkit.serving import SECRET_KEY
 from tests.laptop.simulator import HOUR, MINUTE, PERSON, Laptop, Simulation, wait_for
 from tests.support.ntfy import NtfyServer, run_ntfy
@@ -43,9 +43,9 @@ def shared_simulation(phone: NtfyServer, tmp_path: Path) -> Iterator[Simulation]
 
 def pass_time_and_notify(simulation: Simulation, seconds: int) -> None:
     """Advance the clock, and wait until the server has looked for a reason to notify the person."""
-    channel, run = member_channel.c, simulation.database.run
+    channel, run = MemberChannel, simulation.database.run
     simulation.pass_time(seconds)
-    run(lambda s: s.execute(update(member_channel).values(due_at=channel.saved_at)))
+    run(lambda s: s.execute(update(MemberChannel).values(due_at=channel.saved_at)))
     is_due = select(channel.due_at == channel.saved_at)
     wait_for(lambda: not run(lambda s: s.scalar(is_due)), "the server to check for messages")
 

@@ -8,12 +8,12 @@ import sqlite3
 from sqlalchemy import CheckConstraint, Table
 
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, STATUS_BY_STATE, State
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    idempotency_key,
-    publication_key,
-    scheduled_event,
+from restante.models.inbox import (
+    ArchivedEvent,
+    IdempotencyKey,
+    InboxEvent,
+    PublicationKey,
+    ScheduledEvent,
 )
 
 
@@ -47,33 +47,36 @@ def test_check_constraints_match_the_lifecycle_rules() -> None:
                 and (row["finished_at"] is not None) == (state in FINAL_STATES)
                 and not (state == State.WAITING and row["key_hash"] is None)
             )
-            if allowed(agent_inbox, state=state, **row) != rule:
+            if allowed(InboxEvent.__table__, state=state, **row) != rule:
                 wrong.append((state, row))
     assert not wrong
     assert State.WAITING in PENDING_STATES
 
 
 def test_sequence_null_means_scheduled() -> None:
-    assert not agent_inbox.c.sequence_number.nullable
-    assert "sequence_number" not in scheduled_event.c
+    assert not InboxEvent.sequence_number.nullable
+    assert "sequence_number" not in ScheduledEvent.__table__.c
     for state in State:
         for due, final in itertools.product([None, "x"], repeat=2):
             rule = (state is State.SCHEDULED and due is not None and final is None) or (
                 state is State.CANCELLED and due is None and final is not None
             )
             assert (
-                allowed(scheduled_event, state=state.value, due_at=due, finished_at=final) == rule
+                allowed(ScheduledEvent.__table__, state=state.value, due_at=due, finished_at=final)
+                == rule
             )
 
 
 def test_only_final_events_can_be_archived() -> None:
-    assert {g for g in State if allowed(archived_event, state=g.value)} == set(FINAL_STATES)
+    assert {g for g in State if allowed(ArchivedEvent.__table__, state=g.value)} == set(
+        FINAL_STATES
+    )
 
 
 def test_idempotency_is_unique() -> None:
-    assert [c.name for c in publication_key.primary_key] == [
+    assert [c.name for c in PublicationKey.__table__.primary_key] == [
         "producer_id",
         "recipient_id",
         "key_hash",
     ]
-    assert [c.name for c in idempotency_key.primary_key] == ["principal_id", "key_hash"]
+    assert [c.name for c in IdempotencyKey.__table__.primary_key] == ["principal_id", "key_hash"]

@@ -9,14 +9,8 @@ import orjson
 import pytest
 from sqlalchemy import Connection, event, insert, select
 
+from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
 from restante.storage.engine import make_engine
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    event_content,
-    inbox,
-    scheduled_event,
-)
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
 
@@ -36,7 +30,7 @@ TENANTS = {b"a" * 16: b"A" * 16, b"b" * 16: b"B" * 16}
 
 def insert_old_events(connection: Connection) -> None:
     inboxes = [{"recipient_id": r, "tenant_id": t, "epoch": r} for r, t in TENANTS.items()]
-    connection.execute(insert(inbox), inboxes)
+    connection.execute(insert(Inbox), inboxes)
     now = datetime(2030, 1, 1)
     rows = [
         {
@@ -53,7 +47,12 @@ def insert_old_events(connection: Connection) -> None:
         }
         for number, (type_, producer, _) in enumerate(CASES * (EVENTS // len(CASES)))
     ]
-    for table in (agent_inbox, event_content, scheduled_event, archived_event):
+    for table in (
+        InboxEvent.__table__,
+        EventContent.__table__,
+        ScheduledEvent.__table__,
+        ArchivedEvent.__table__,
+    ):
         connection.execute(insert(table), [{k: r[k] for k in r if k in table.c} for r in rows])
 
 
@@ -78,9 +77,9 @@ def test_interrupted_upgrade_fills_the_columns_of_all_events(empty_database_url:
     assert len(batches) == (4 if engine.dialect.name == "sqlite" else 3)
     expected = [(type_, sender) for type_, _, sender in CASES] * (EVENTS // len(CASES))
     with engine.connect() as connection:
-        for table in (agent_inbox, scheduled_event, archived_event):
+        for table in (InboxEvent.__table__, ScheduledEvent.__table__, ArchivedEvent.__table__):
             rows = connection.execute(select(table).order_by(table.c.event_id)).all()
             assert [(row.type, row.sender) for row in rows] == expected
-            if table is not archived_event:
+            if table is not ArchivedEvent.__table__:
                 assert {(row.recipient_id, row.tenant_id) for row in rows} == set(TENANTS.items())
     engine.dispose()

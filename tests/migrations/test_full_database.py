@@ -18,13 +18,13 @@ from sqlalchemy import Engine, column, inspect, select, table, true
 
 from restante.accounts.projects import load_projects
 from restante.lifecycle import State
+from restante.models import metadata
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.migrate import VERSION_TABLE
-from restante.storage.tables import metadata
 from restante_server.app_root import MIGRATIONS
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.migrate import upgrade

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 from sqlalchemy import insert, select
 
+from restante.models.auth import Login, RefreshToken
 from restante.storage.engine import make_engine
-from restante.storage.tables.auth import refresh_family, refresh_token
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
 
@@ -23,11 +23,11 @@ def test_only_live_logins_last_until_their_expiry(empty_database_url: str) -> No
             owner = {"principal_id": id_, "tenant_id": id_, "client": "client", "scopes": ""}
             family = {"refreshed_at": used_at, "expires_at": end}
             token = {"token_hash": id_ * 2, "expires_at": used_at + timedelta(days=30)}
-            connection.execute(insert(refresh_family), {**shared, **owner, **family})
-            connection.execute(insert(refresh_token), {**shared, **token})
+            connection.execute(insert(Login), {**shared, **owner, **family})
+            connection.execute(insert(RefreshToken), {**shared, **token})
     upgrade(engine, MIGRATIONS)
     with engine.connect() as connection:
-        for table in (refresh_family, refresh_token):
+        for table in (Login.__table__, RefreshToken.__table__):
             live, idle = connection.scalars(select(table.c.expires_at).order_by(table.c.family_id))
             assert idle < now < live == end
     engine.dispose()

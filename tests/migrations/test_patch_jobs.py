@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 from sqlalchemy import insert, select
 
+from restante.models.bulk import BulkJob, BulkJobItem
 from restante.storage.engine import make_engine
-from restante.storage.tables.quarantine import triage_item, triage_job
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
 
@@ -25,12 +25,12 @@ def test_upgrade_stops_only_patch_jobs(empty_database_url: str) -> None:
     with engine.begin() as connection:
         for number, job in enumerate(old_jobs):
             id_ = bytes([number] * 16)
-            connection.execute(insert(triage_job).values(job_id=id_, **shared, **job))
-            connection.execute(insert(triage_item).values(job_id=id_, ordinal=0, event_id=id_))
+            connection.execute(insert(BulkJob).values(job_id=id_, **shared, **job))
+            connection.execute(insert(BulkJobItem).values(job_id=id_, ordinal=0, event_id=id_))
     upgrade(engine, MIGRATIONS)
     with engine.connect() as connection:
-        jobs = connection.execute(select(triage_job).order_by(triage_job.c.job_id)).all()
-        assert connection.scalars(select(triage_item.c.job_id)).all() == [jobs[0].job_id]
+        jobs = connection.execute(select(BulkJob.__table__).order_by(BulkJob.job_id)).all()
+        assert connection.scalars(select(BulkJobItem.job_id)).all() == [jobs[0].job_id]
     engine.dispose()
     assert [(job.action, job.state, job.needs_attention) for job in jobs] == [
         ("redrive", "running", False),

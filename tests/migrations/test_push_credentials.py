@@ -6,9 +6,9 @@ from datetime import datetime
 
 from sqlalchemy import insert, select
 
+from restante.ids import new_id
+from restante.models import metadata
 from restante.storage.engine import make_engine
-from restante.storage.ids import new_id
-from restante.storage.tables import metadata
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
 

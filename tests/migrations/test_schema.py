@@ -12,9 +12,9 @@ import flask_migrate
 import pytest
 from sqlalchemy import Engine, Inspector, inspect
 
+from restante.models import metadata
+from restante.models.base import TABLE_PREFIX
 from restante.storage.engine import make_engine
-from restante.storage.tables import metadata
-from restante.storage.types import TABLE_PREFIX
 from restante_server.migrate import migration_context, upgrade
 from tests.architecture.sources import ROOT
 from tests.support.databases import create_migrated

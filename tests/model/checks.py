@@ -6,19 +6,13 @@ from functools import cache
 from typing import Any
 
 from sqlalchemy import Table, select
+from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.receipts import get_receipt
 from restante.lifecycle import State
-from restante.session import Session
-from restante.storage.tables.a2a import a2a_message, a2a_task
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import (
-    blocked_event,
-    inbox,
-    lease_lapse,
-    ordering_key,
-)
-from restante.storage.tables.quarantine import event_failure
+from restante.models.a2a import A2AMessage, A2ATask
+from restante.models.coordination import Assignment
+from restante.models.inbox import BlockedEvent, EventFailure, Inbox, LeaseLapse, OrderingKey
 from testkit.entries import find_wrong_entries
 from tests.model.driver import Driver
 from tests.model.reference.events import ACTIVE
@@ -108,14 +102,17 @@ class Comparison:
             "the heads of the ordering keys",
             {
                 (names[row.recipient_id], row.head_sequence)
-                for row in self._load(ordering_key)
+                for row in self._load(OrderingKey.__table__)
                 if row.head_sequence
             },
             {(key.head.agent, key.head.sequence) for key in model.keys.values() if key.head},
         )
         assert_same(
             "the blocked events",
-            {(names[row.recipient_id], row.sequence_number) for row in self._load(blocked_event)},
+            {
+                (names[row.recipient_id], row.sequence_number)
+                for row in self._load(BlockedEvent.__table__)
+            },
             {
                 (e.agent, e.sequence)
                 for e in model.find("pending")
@@ -128,19 +125,19 @@ class Comparison:
             "the quarantine (reason, rerouted)",
             {
                 self.names[row.event_id]: (row.quarantine_reason, bool(row.superseded_by))
-                for row in self._load(event_failure)
+                for row in self._load(EventFailure.__table__)
                 if row.quarantined_at
             },
             {e.name: (e.reason, e.rerouted) for e in self.model.find("quarantined")},
         )
         assert_same(
             "the quarantines that are held back",
-            {self.names[row.event_id] for row in self._load(lease_lapse) if row.report_at},
+            {self.names[row.event_id] for row in self._load(LeaseLapse.__table__) if row.report_at},
             {name for name, event in self.model.events.items() if event.report_at},
         )
 
     def check_counters(self) -> None:
-        for row in self._load(inbox):
+        for row in self._load(Inbox.__table__):
             agent = self.names[row.recipient_id]
             delayed = [
                 e for e in self.model.events.values() if e.agent == agent and e.message.delay
@@ -162,7 +159,7 @@ class Comparison:
                     row.failed,
                     bool(row.due_at),
                 )
-                for row in self._load(assignment)
+                for row in self._load(Assignment.__table__)
             },
             {
                 label: (
@@ -180,11 +177,11 @@ class Comparison:
         tasks = self.model.tasks
         assert_same(
             "the tasks",
-            {self.names[row.task_id]: row.state for row in self._load(a2a_task)},
+            {self.names[row.task_id]: row.state for row in self._load(A2ATask.__table__)},
             {label: f"TASK_STATE_{task.state.upper()}" for label, task in tasks.items()},
         )
         assert_same(
             "the unanswered messages",
-            {self.names[row.event_id] for row in self._load(a2a_message) if row.is_open},
+            {self.names[row.event_id] for row in self._load(A2AMessage.__table__) if row.is_open},
             {event.name for task in tasks.values() for event in task.unanswered},
         )

@@ -9,7 +9,8 @@ from typing import Any
 from unittest.mock import patch
 
 import orjson
-from sqlalchemy import select
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.models import CallerMessage
@@ -36,15 +37,14 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_stats
+from restante.models.accounts import Project
+from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.operations.restore import restore_inboxes
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
 from restante.reporting.waits import get_receipt_with_reason
-from restante.session import Session
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
@@ -75,9 +75,9 @@ from tests.support.databases import TestDatabase, empty_tables
 
 REASON = "test"
 CONSUMER = "laptop"
-_EVENTS = select(agent_inbox, event_content.c.payload).where(
-    agent_inbox.c.recipient_id == event_content.c.recipient_id,
-    agent_inbox.c.sequence_number == event_content.c.sequence_number,
+_EVENTS = select(InboxEvent.__table__, EventContent.payload).where(
+    InboxEvent.recipient_id == EventContent.recipient_id,
+    InboxEvent.sequence_number == EventContent.sequence_number,
 )
 
 
@@ -113,7 +113,12 @@ class Driver:
 
     def _run(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Call a function of the server in its own transaction."""
-        return self.database.run(lambda session: function(session, *args, **kwargs))
+        delivery = function.__module__.startswith(
+            ("restante.inbox.leasing", "restante.inbox.publishing")
+        )
+        return self.database.run(
+            lambda session: function(session, *args, **kwargs), delivery=delivery
+        )
 
     # Names
 
@@ -212,7 +217,7 @@ class Driver:
     def load_events(self, session: Session) -> tuple[dict[str, Any], dict[str, Any]]:
         """Name new events. Return all rows, and those in inboxes in sequence order, by name."""
         appended = session.execute(_EVENTS).all()
-        scheduled = session.execute(select(scheduled_event)).all()
+        scheduled = session.execute(select(ScheduledEvent.__table__)).all()
         # In the order of their IDs, an event gets its name before the reports about it.
         by_id = sorted([*appended, *scheduled], key=lambda row: row.event_id)
         rows = {self.identify(row): row for row in by_id}
@@ -284,7 +289,7 @@ class Driver:
             if row.recipient_id == self.ids[agent]
         }
         free = {name for name, reason in reasons.items() if reason == "agent"}
-        with closing(self.database.new_session()) as session:
+        with closing(self.database.new_session(delivery=True)) as session:
             take = partial(
                 claim, session, self.agents[agent], self._build_options(Claim(), limit=100)
             )
@@ -443,7 +448,7 @@ class Driver:
         self.pass_time(TICK)
 
     def set_on_quarantine(self, policy: str) -> None:
-        self._run(lambda s: s.execute(project.update().values(on_quarantine=policy)))
+        self._run(lambda s: s.execute(update(Project).values(on_quarantine=policy)))
 
     def set_limit(self, agent: str, name: str, value: int | None) -> None:
         self._run(change_agent, self.admin, self.agents[agent].public_id, {name: value})

@@ -10,10 +10,10 @@ from uuid import UUID
 
 import hypothesis.strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
+from sqlalchemy.orm import Session
 
 from restante.a2a.errors import A2AError
 from restante.errors import RestanteError
-from restante.session import Session
 from tests.model.checks import Comparison, assert_same
 from tests.model.driver import Driver
 from tests.model.messages import Refused

@@ -9,9 +9,9 @@ from typing import Any
 from sqlalchemy import Column, Connection, insert, text
 
 from restante.lifecycle import State
+from restante.models import metadata
+from restante.models.base import TABLE_PREFIX
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
-from restante.storage.tables import metadata
-from restante.storage.types import TABLE_PREFIX
 from testkit.factories import AgentInbox
 
 AT = object()

@@ -10,14 +10,14 @@ from sqlalchemy import insert, text
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
+from restante.ids import new_id, new_ids
+from restante.models.accounts import Project
+from restante.models.schedules import Schedule
+from restante.models.sources import Source, SourceCount
 from restante.permissions.roles import Role
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import Outcome, list_refusing_sources
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id, new_ids
-from restante.storage.tables.accounts import project
-from restante.storage.tables.schedules import schedule
-from restante.storage.tables.sources import source, source_count
 from testkit.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase
 
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 ROWS = 1_000
 OWN = 5
 """The tenant's sources, and its paused schedules. All of them cause an alert."""
-TABLES = (project, source, source_count, schedule)
+TABLES = (Project.__table__, Source.__table__, SourceCount.__table__, Schedule.__table__)
 
 
 def build_rows(tenant_id: bytes, now: datetime) -> list[list[dict[str, Any]]]:

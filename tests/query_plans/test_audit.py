@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
+from sqlalchemy.orm import Session
 
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries
-from restante.session import Session
+from restante.ids import new_id
+from restante.models.audit import AuditEntry
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.audit import audit_entry
 from testkit.plans import cost_of
 from tests.support.databases import TestDatabase
 
@@ -43,7 +43,7 @@ def chain_id(database: TestDatabase) -> bytes:
         for number in range(1, ENTRIES + 1)
     ]
     with database.engine.begin() as connection:
-        connection.execute(insert(audit_entry), rows)
+        connection.execute(insert(AuditEntry), rows)
         connection.execute(text("ANALYZE TABLE restante_audit_entry"))
     return made
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import text
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
@@ -19,7 +20,6 @@ from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.id_search import complete_event_id
 from restante.reporting.search_terms import find_event_values
-from restante.session import Session
 from restante.storage.clock import database_now
 from testkit.factories import make_tenant, set_rules
 from testkit.large_inbox import Amounts, fill

@@ -12,22 +12,22 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
+from sqlalchemy.orm import Session
 
 from restante.accounts.grants import list_agent_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
+from restante.ids import new_id, new_ids
 from restante.lifecycle import State
+from restante.models.accounts import Client, GrantedScope, Project
+from restante.models.inbox import Inbox, Presence, QueueEntry
 from restante.permissions.roles import Role
 from restante.reporting.alerts import load_alerts
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id, new_ids
-from restante.storage.tables.accounts import granted_scope, principal, project
-from restante.storage.tables.inbox import inbox, presence, queue_entry
 from testkit.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
@@ -40,7 +40,14 @@ ROWS_PER_AGENT = 30
 """Each state takes one lookup, and the counts are then grouped and sorted."""
 LIMITED = 20
 """Agents that have a limit of their own."""
-TABLES = (principal, inbox, queue_entry, presence, granted_scope, project)
+TABLES = (
+    Client.__table__,
+    Inbox.__table__,
+    QueueEntry.__table__,
+    Presence.__table__,
+    GrantedScope.__table__,
+    Project.__table__,
+)
 ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 

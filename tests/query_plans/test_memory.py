@@ -9,10 +9,10 @@ from restante.accounts import caps
 from restante.coordination.memory import KeyWrite, Put, write_one
 from restante.coordination.memory_changes import read_changes
 from restante.coordination.state import read_state
+from restante.ids import new_id
+from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.coordination import agent_memory, memory_entry
 from testkit.factories import AgentInbox, Tenant
 from testkit.plans import cost_of
 from tests.restante.coordination.memory_helpers import make_memory_agent
@@ -50,8 +50,8 @@ def fill(agent: AgentInbox) -> None:
         for number in range(1, KEYS + 1)
     ]
     values = {"agent_id": agent.id, "tenant_id": agent.tenant.id, "memory_revision": KEYS}
-    agent.run(lambda s: s.execute(insert(memory_entry), rows))
-    agent.run(lambda s: s.execute(insert(agent_memory), values))
+    agent.run(lambda s: s.execute(insert(MemoryEntry), rows))
+    agent.run(lambda s: s.execute(insert(AgentMemory), values))
 
 
 def test_reading_changes_reads_few_rows(inbox: AgentInbox) -> None:

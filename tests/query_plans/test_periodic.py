@@ -13,22 +13,22 @@ from pathlib import Path
 
 import pytest
 from sqlalchemy import delete, insert
+from sqlalchemy.orm import Session
 
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
+from restante.ids import new_id
 from restante.member_notifications import notifier
+from restante.models.callbacks import Callback
+from restante.models.coordination import AgentMemory
+from restante.models.inbox import LeaseEntry
+from restante.models.members import Member, MemberChannel
 from restante.notifications import tailer
 from restante.reporting.stats.samples import SLOT_SECONDS
-from restante.session import Session
 from restante.sources.counts import Outcome
 from restante.sources.refusals import _Unsaved
 from restante.storage.clock import database_now
 from restante.storage.due import DueQuery
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import member_channel, operator
-from restante.storage.tables.coordination import agent_memory
-from restante.storage.tables.inbox import lease_entry
-from restante.storage.tables.webhooks import callback
 from restante_server.extensions import AppState
 from restante_server.jobs import clock, notifications, streams
 from restante_server.jobs.base import Job
@@ -61,7 +61,7 @@ def test_periodic_work_does_not_grow_with_history(
     monkeypatch.setattr(notifier, "list_alert_items", lambda *_: [])
     inbox = make_tenant(database).agent()
     memory = {"agent_id": inbox.id, "tenant_id": inbox.tenant.id, "memory_revision": 10**6}
-    inbox.run(lambda s: s.execute(insert(agent_memory), memory))
+    inbox.run(lambda s: s.execute(insert(AgentMemory), memory))
     costs = []
     for numbers in (SHORT_HISTORY, LONG_HISTORY):
         pass_time(database, SLOT_SECONDS)
@@ -89,14 +89,14 @@ def test_poll_for_due_work_does_not_read_every_lease(database: TestDatabase) -> 
         lease | {"sequence_number": n, "due_at": now + timedelta(seconds=n)} for n in range(2_000)
     ]
     with database.engine.begin() as connection:
-        connection.execute(insert(lease_entry), rows)
-        connection.exec_driver_sql(f"ANALYZE TABLE {lease_entry.name}")
-    query = DueQuery(lease_entry.c.due_at)
+        connection.execute(insert(LeaseEntry), rows)
+        connection.exec_driver_sql(f"ANALYZE TABLE {LeaseEntry.__tablename__}")
+    query = DueQuery(LeaseEntry.due_at)
     try:
-        assert inbox.run(query.load_ages)[lease_entry.c.due_at] >= timedelta(0)
+        assert inbox.run(query.load_ages)[LeaseEntry.due_at] >= timedelta(0)
         assert cost_of(database, query.load_ages).rows < 20
     finally:
-        inbox.run(lambda session: session.execute(delete(lease_entry)))
+        inbox.run(lambda session: session.execute(delete(LeaseEntry)))
 
 
 def grow_history(inbox: AgentInbox, numbers: range) -> None:
@@ -146,10 +146,10 @@ def add_notified_member(session: Session, tenant_id: bytes) -> None:
     """Insert the rows directly, because the made-up history has no valid audit chain."""
     now, key = database_now(session), {"operator_id": new_id()}
     member = {"tenant_id": tenant_id, "email": f"{new_id().hex()}@example.com", "created_at": now}
-    session.execute(insert(operator).values(role="tenant_admin", **key, **member))
+    session.execute(insert(Member).values(role="tenant_admin", **key, **member))
     channel = {"format": "ntfy", "destination_encrypted": b"", "history": b"{}", "failures": 0}
-    session.execute(delete(member_channel))
-    session.execute(insert(member_channel).values(saved_at=now, due_at=now, **key, **channel))
+    session.execute(delete(MemberChannel))
+    session.execute(insert(MemberChannel).values(saved_at=now, due_at=now, **key, **channel))
 
 
 def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
@@ -181,5 +181,5 @@ def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
     }
     with inbox.database.engine.begin() as connection:
         connection.execute(
-            insert(callback), hook | dict.fromkeys(("created_at", "changed_at", "due_at"), now)
+            insert(Callback), hook | dict.fromkeys(("created_at", "changed_at", "due_at"), now)
         )

@@ -12,17 +12,17 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
+from restante.ids import new_id, new_ids
+from restante.models.inbox import EventFailure
 from restante.permissions.roles import Role
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id, new_ids
-from restante.storage.tables.quarantine import event_failure
 from testkit.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
@@ -63,7 +63,7 @@ def administrator(database: TestDatabase) -> Administrator:
         for number, event_id in enumerate(new_ids(EVENTS))
     ]
     with database.engine.begin() as connection:
-        connection.execute(insert(event_failure), rows)
+        connection.execute(insert(EventFailure), rows)
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 

@@ -13,8 +13,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
+from sqlalchemy.orm import Session
+
 from restante.context import EngineContext, context
-from restante.session import Session
 from restante.storage.clock import clock_offset
 from restante.storage.transaction import Database, run_before_commit
 from tests.support.locks import connection_id, wait_until_blocked

@@ -15,9 +15,9 @@ from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_secret
 from restante.errors import NotFound, TooManyKeys
 from restante.lifecycle import State
+from restante.models.accounts import GrantedScope
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import granted_scope
 from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, claiming, ids
@@ -41,7 +41,7 @@ def setting(administrator: Administrator, inbox: AgentInbox, status: ClientStatu
 
 
 def granted(inbox: AgentInbox) -> list[str]:
-    query = select(granted_scope.c.scope).where(granted_scope.c.principal_id == inbox.id)
+    query = select(GrantedScope.scope).where(GrantedScope.principal_id == inbox.id)
     return sorted(inbox.run(lambda s: s.execute(query).scalars().all()))
 
 

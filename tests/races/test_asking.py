@@ -8,9 +8,9 @@ from typing import NamedTuple
 import pytest
 
 from restante.errors import EventFinal
+from restante.ids import Prefix, encode_id
 from restante.inbox import transitions
 from restante.lifecycle import State
-from restante.storage.ids import Prefix, encode_id
 from testkit.factories import AgentInbox, Event, Tenant
 from tests.races.players import Player, at_once, stop_before
 from tests.races.verbs import acking, asking, cancelling, claiming, later, publishing, scavenging

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.coordination import assignments
 from restante.coordination.assignments import AssignmentRequest, AssignmentState
@@ -16,8 +17,7 @@ from restante.errors import RestanteError
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
-from restante.session import Session
-from restante.storage.tables.coordination import assignment
+from restante.models.coordination import Assignment
 from restante_server.engine_context import FOLLOWERS
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, at_once
@@ -42,7 +42,7 @@ def assign(tenant: Tenant, *candidates: AgentInbox) -> bytes:
 
 
 def row(tenant: Tenant, assignment_id: bytes):
-    query = select(assignment).where(assignment.c.assignment_id == assignment_id)
+    query = select(Assignment.__table__).where(Assignment.assignment_id == assignment_id)
     return tenant.database.run(lambda s: s.execute(query).one())
 
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import orjson
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.inbox import Published
 from restante.inbox.publishing.publish import publish
-from restante.session import Session
 from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging

@@ -12,12 +12,13 @@ from restante.auth.authenticator import Authenticator
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.errors import InsufficientScope, NotFound, Unauthenticated
+from restante.ids import new_id
 from restante.lifecycle import State
+from restante.models.accounts import GrantedScope
+from restante.models.auth import Credential
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import credential, granted_scope
 from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player
 from tests.races.verbs import Work, claiming, ids
@@ -40,7 +41,7 @@ class Bearer:
             "kind": "client_secret",
             "created_at": now,
         }
-        self.inbox.run(lambda s: s.execute(insert(credential), row))
+        self.inbox.run(lambda s: s.execute(insert(Credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
         self.kid, _ = self.inbox.run(lambda s: keys.keys.get_signing_key(s, now))
         self.authority = Authenticator(self.inbox.database, keys, SigningKeys(["k" * 43]))
@@ -64,8 +65,8 @@ class Bearer:
 
 
 def withdrawing(inbox: AgentInbox, verb: ScopeAction = ScopeAction.CLAIM) -> Work:
-    gone = delete(granted_scope).where(
-        granted_scope.c.principal_id == inbox.id, granted_scope.c.scope.like(f"%:{verb}")
+    gone = delete(GrantedScope).where(
+        GrantedScope.principal_id == inbox.id, GrantedScope.scope.like(f"%:{verb}")
     )
     return lambda session: session.execute(gone)
 
@@ -118,7 +119,7 @@ def test_revocation_affects_only_requests_after_its_commit(
 ) -> None:
     inbox.publish()
     now = inbox.run(database_now)
-    revoke = update(credential).values(revoked_at=now)
+    revoke = update(Credential).values(revoked_at=now)
     assert bearer.now()
     revoker = Player(inbox.database, lambda s: s.execute(revoke), holding=True)
     assert bearer.now()

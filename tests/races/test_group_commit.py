@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from sqlalchemy import text
 from sqlalchemy.exc import OperationalError
+from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyInFlight, OutcomeUnknown
 from restante.inbox.leasing.exchange import settle_and_claim
@@ -16,7 +17,6 @@ from restante.inbox.leasing.settle import Ack, Reject
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.requests import publish_requests
 from restante.lifecycle import State
-from restante.session import Session
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict
 from testkit.factories import AgentInbox, Tenant

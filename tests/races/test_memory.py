@@ -7,6 +7,7 @@ from typing import Any
 
 import orjson
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.coordination import memory, memory_changes
 from restante.coordination.memory import Delete, KeyWrite, Precondition, Put, StoredEntry, write_one
@@ -22,7 +23,6 @@ from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from testkit.factories import AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.races.players import Player, at_once, stop_after, stop_before
 from tests.races.verbs import later, scavenging

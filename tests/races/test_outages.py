@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.inbox import outages
 from restante.inbox.leasing.settle import Release, Renew, settle_one
-from restante.session import Session
-from restante.storage.tables.inbox import inbox_outage
+from restante.models.inbox import InboxOutage
 from restante.storage.transaction import retry_count
 from testkit.factories import AgentInbox, Event
 from tests.races.players import Player, stop_before
@@ -30,7 +30,7 @@ def test_concurrent_first_reports_both_succeed(
         stop.wait_until_reached()
         inbox.order(report(second, "early"))
     assert late.answer()["status"] == "pending"
-    assert inbox.run(lambda s: s.scalars(select(inbox_outage.c.reason)).all()) == ["late"]
+    assert inbox.run(lambda s: s.scalars(select(InboxOutage.reason)).all()) == ["late"]
 
 
 def test_settling_does_not_lock_the_outage(inbox: AgentInbox) -> None:
@@ -43,5 +43,5 @@ def test_settling_does_not_lock_the_outage(inbox: AgentInbox) -> None:
         settle_one(session, inbox.agent, Renew(event.id, event.generation))
 
     with inbox.database.engine.begin() as connection:
-        connection.execute(select(inbox_outage).with_for_update()).one()
+        connection.execute(select(InboxOutage.__table__).with_for_update()).one()
         inbox.run(renew)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator, invite_operator
 from restante.audit.entries import IN_PROCESS
@@ -14,7 +15,6 @@ from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, R
 from restante.auth.login.sessions import SignedIn, resume_session
 from restante.errors import NotFound
 from restante.permissions.roles import Role
-from restante.session import Session
 from testkit.factories import make_tenant
 from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator
 from tests.races.players import Player

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 import orjson
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
-from restante.session import Session
 from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing

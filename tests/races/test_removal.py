@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.errors import RecipientRefused
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
-from restante.session import Session
 from restante.storage.transaction import retry_count
 from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player

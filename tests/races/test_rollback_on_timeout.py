@@ -10,16 +10,16 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.idempotency import RequestKey, replay_or_reserve, store_result
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.publish import write_events
 from restante.inbox.publishing.requests import publish_requests
-from restante.session import Session
+from restante.models.base import metadata
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database, RetryTransaction
-from restante.storage.types import metadata
 from testkit.factories import Tenant, make_tenant, pass_time
 from testkit.servers import start
 from tests.races.players import Player

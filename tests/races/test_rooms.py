@@ -7,11 +7,11 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.coordination.posts import add_post, list_posts
 from restante.coordination.rooms import add_member, create_room, list_room_members, remove_member
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
+from restante.ids import Prefix, encode_id
 from testkit.factories import AgentInbox, Tenant
 from tests.races.players import at_once
 

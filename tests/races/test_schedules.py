@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.operators import Administrator
@@ -22,7 +23,6 @@ from restante.schedules.manage import (
     update_schedule,
 )
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
-from restante.session import Session
 from restante.storage.transaction import RetryTransaction, retry_count
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, stop_after

@@ -8,12 +8,13 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import delete
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
+from restante.models.accounts import GrantedScope
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
 from restante.sources import loops, manage, receive
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
@@ -21,7 +22,6 @@ from restante.sources.delivery import Delivery
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import granted_scope
 from testkit.factories import AgentInbox, Tenant
 from testkit.serving import SECRET_KEY
 from tests.races.players import Player, at_once, stop_before
@@ -112,7 +112,7 @@ def test_recipient_that_just_lost_the_project_is_skipped(
 ) -> None:
     other = inbox.tenant.agent()
     source = inbox.run(creating(inbox, other))
-    revoke = delete(granted_scope).where(granted_scope.c.principal_id == other.id)
+    revoke = delete(GrantedScope).where(GrantedScope.principal_id == other.id)
     with stop_before(monkeypatch, loops, "publish") as stop:
         delivery = Player(inbox.database, delivering(source))
         stop.wait_until_reached()

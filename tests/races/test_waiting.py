@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.coordination.assignments import AssignmentRequest, assign, watch_assignment
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.publishing.receipts import watch_receipt
 from restante.inbox.waiting import NoOutcome
-from restante.session import Session
-from restante.storage.tables.notifications import notification
+from restante.models.notifications import Notification
 from restante.storage.transaction import Database
 from restante_server.engine_context import FOLLOWERS
 from testkit.factories import AgentInbox
@@ -30,7 +30,7 @@ def watching(inbox: AgentInbox, event_id: bytes) -> Work:
 
 
 def count_notifications(inbox: AgentInbox, subject_id: bytes) -> int:
-    query = select(notification).where(notification.c.recipient_id == subject_id)
+    query = select(Notification.__table__).where(Notification.recipient_id == subject_id)
     return len(inbox.run(lambda session: session.execute(query).all()))
 
 

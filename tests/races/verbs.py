@@ -6,9 +6,12 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.clients import find_client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.ids import Prefix, decode_id
 from restante.inbox import cancel, retention, timers
 from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
@@ -23,8 +26,6 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Event
 

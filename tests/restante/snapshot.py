@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from typing import Any
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
-from restante.storage.tables import metadata
+from restante.models import metadata
 from restante.storage.transaction import Database
 from tests.support.databases import FILLED
 

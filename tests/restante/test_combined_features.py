@@ -15,11 +15,11 @@ from restante.errors import EventFinal, RecipientRefused, StaleClaim, Validation
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
+from restante.models.accounts import Project
+from restante.models.coordination import Assignment
 from restante.quarantine import jobs, runner
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import LaterSettled
-from restante.storage.tables.accounts import project
-from restante.storage.tables.coordination import assignment
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import A2ATasks
@@ -85,7 +85,7 @@ def assign(tenant: Tenant, *candidates: AgentInbox, **options: Any) -> bytes:
 
 
 def load_assignment(tenant: Tenant) -> Any:
-    return tenant.database.run(lambda s: s.execute(select(assignment)).one())
+    return tenant.database.run(lambda s: s.execute(select(Assignment.__table__)).one())
 
 
 def remove(inbox: AgentInbox) -> None:
@@ -221,7 +221,7 @@ def test_amended_head_stays_first_even_if_it_fails_again(database: Database) -> 
 def test_amended_copy_keeps_its_position_among_waiting_events(database: Database) -> None:
     inbox, original = hold_key(database, 4)
     copy_id = correct(inbox, original.id)
-    inbox.run(lambda s: s.execute(update(project).values(on_quarantine="skip")))
+    inbox.run(lambda s: s.execute(update(Project).values(on_quarantine="skip")))
     inbox.reject(inbox.take_one())
     inbox.ack(inbox.take_one())
     assert count_late(inbox, copy_id) == 1

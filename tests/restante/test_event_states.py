@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from sqlalchemy import Update, update
+from sqlalchemy import Update, insert, update
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
-from restante.session import Session
-from restante.storage.tables.inbox import agent_inbox, publication_key, scheduled_event
+from restante.models.inbox import InboxEvent, PublicationKey, ScheduledEvent
 from testkit.factories import AgentInbox
 
 FORBIDDEN = [
@@ -42,17 +42,17 @@ def test_schema_rejects_inconsistent_inbox_rows(
     inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     for name, values in FORBIDDEN:
-        condition = agent_inbox.c.event_id == events_by_state[name]
-        statement = update(agent_inbox).where(condition).values(values)
+        condition = InboxEvent.event_id == events_by_state[name]
+        statement = update(InboxEvent).where(condition).values(values)
         assert is_rejected(inbox, statement), (name, values)
 
 
 def test_schema_rejects_inconsistent_scheduled_rows(
     inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
-    condition = scheduled_event.c.event_id == events_by_state["scheduled"]
+    condition = ScheduledEvent.event_id == events_by_state["scheduled"]
     for values in ({"state": State.CANCELLED}, {"due_at": None}, {"state": State.CLAIMABLE}):
-        statement = update(scheduled_event).where(condition).values(values)
+        statement = update(ScheduledEvent).where(condition).values(values)
         assert is_rejected(inbox, statement), values
 
 
@@ -60,8 +60,8 @@ def test_schema_rejects_duplicate_idempotency_key(inbox: AgentInbox) -> None:
     inbox.publish(idempotency_key="k")
 
     def copy(session: Session) -> None:
-        row = session.execute(publication_key.select()).one()
-        session.execute(publication_key.insert(), [dict(row._mapping)])
+        row = session.execute(PublicationKey.__table__.select()).one()
+        session.execute(insert(PublicationKey), [dict(row._mapping)])
 
     with pytest.raises(DBAPIError):
         inbox.run(copy)

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 import pytest
-from sqlalchemy import event, orm, select
+from sqlalchemy import event, orm, select, update
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models.accounts import Tenant
 from restante.storage.application import join_transaction
-from restante.storage.tables.accounts import tenant
 from testkit.factories import make_tenant
 from tests.support.databases import TestDatabase
 
-NAME = select(tenant.c.name)
+NAME = select(Tenant.name)
 READS = {
     "execute": lambda session: session.execute(NAME).scalar_one(),
     "scalar": lambda session: session.scalar(NAME),
@@ -25,18 +24,20 @@ Read = Callable[[Session], str]
 pytestmark = pytest.mark.parametrize("read", READS.values(), ids=READS)
 
 
-def test_fast_and_orm_sessions_return_the_same_value(database: TestDatabase, read: Read) -> None:
+def test_delivery_and_ordinary_sessions_return_the_same_value(
+    database: TestDatabase, read: Read
+) -> None:
     make_tenant(database)
-    database.run(lambda session: session.execute(tenant.update().values(name="acme")))
+    database.run(lambda session: session.execute(update(Tenant).values(name="acme")))
 
     assert database.run(read) == "acme"
-    assert database.run(read, open_session=partial(orm.Session, database.engine)) == "acme"
+    assert database.run(read, delivery=True) == "acme"
 
 
 @pytest.mark.servers_only
 def test_read_sees_deferred_statements(database: TestDatabase, read: Read) -> None:
     make_tenant(database)
-    session = database.new_session()
+    session = database.new_session(delivery=True)
     try:
         session.defer("UPDATE restante_tenant SET name = 'deferred'")
         assert read(session) == "deferred"

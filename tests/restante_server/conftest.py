@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import pytest
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient, add_client_secret
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.server_keys import TokenKeys
+from restante.models.auth import Credential
 from restante.notifications.hub import Hub
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import credential
 from restante_server.streams import OpenStreams, Stream
 from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase
@@ -48,8 +48,8 @@ def subscribe(database: TestDatabase, streams: OpenStreams) -> Callable[[AgentIn
 
     def issue(session: Session, inbox: AgentInbox) -> Claims:
         add_client_secret(session, inbox.id)
-        mine = select(credential.c.credential_id).where(credential.c.principal_id == inbox.id)
-        newest = session.execute(mine.order_by(credential.c.credential_id.desc()))
+        mine = select(Credential.credential_id).where(Credential.principal_id == inbox.id)
+        newest = session.execute(mine.order_by(Credential.credential_id.desc()))
         client = AuthenticatedClient(
             inbox.id, inbox.tenant.id, inbox.agent.kind, newest.scalars().first() or b""
         )

@@ -7,17 +7,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, delete, text
+from sqlalchemy import Engine, delete, text, update
 
 from restante import lifecycle
 from restante.accounts.tenants import create_tenant
 from restante.inbox import retention
 from restante.lifecycle import State
+from restante.models.accounts import Tenant
+from restante.models.inbox import InboxEvent
 from restante.quarantine import redrive
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.inbox import agent_inbox
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.leak_test import run as leak_run
@@ -81,8 +81,8 @@ def _resetting_generation(real: Callable[..., Any]) -> Callable[..., Any]:
 
     def redrive(session: Any, tenant_id: bytes, event_id: bytes, **named: Any) -> None:
         real(session, tenant_id, event_id, **named)
-        row = agent_inbox.c.event_id == event_id
-        session.execute(agent_inbox.update().where(row).values(claim_generation=0))
+        row = InboxEvent.event_id == event_id
+        session.execute(update(InboxEvent).where(row).values(claim_generation=0))
 
     return redrive
 
@@ -91,9 +91,9 @@ def _deleting_quarantined(real: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `archive` so that it deletes quarantined events."""
 
     def archive(session: Any, recipient_id: bytes) -> int:
-        mine = agent_inbox.c.recipient_id == recipient_id
-        rubbish = agent_inbox.c.state == State.QUARANTINED.value
-        session.execute(delete(agent_inbox).where(mine, rubbish))
+        mine = InboxEvent.recipient_id == recipient_id
+        rubbish = InboxEvent.state == State.QUARANTINED.value
+        session.execute(delete(InboxEvent).where(mine, rubbish))
         moved: int = real(session, recipient_id)
         return moved
 
@@ -152,7 +152,7 @@ def test_database_in_use_is_rejected_and_untouched(engine: Engine) -> None:
         create_sandbox(engine, MIGRATIONS, seed=1)
     count = text("SELECT COUNT(*) FROM restante_tenant")
     assert database.run(lambda session: session.execute(count).scalar()) == 1
-    database.run(lambda session: session.execute(delete(tenant)))
+    database.run(lambda session: session.execute(delete(Tenant)))
 
 
 def test_database_with_foreign_tables_is_rejected(engine: Engine) -> None:

@@ -16,8 +16,8 @@ import httpx2
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.services import create_service
+from restante.ids import Prefix, decode_id
 from restante.storage.engine import make_engine
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Database
 from restante_agent import AsyncClient, Client
 from restante_agent.messages import Request, parse_json_body

@@ -9,12 +9,12 @@ from itertools import count
 from typing import Any
 
 from sqlalchemy import Column, ColumnElement, Table, bindparam, func, select, update
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models import metadata
+from restante.models.base import TABLE_PREFIX
 from restante.storage.clock import database_now
-from restante.storage.tables import metadata
 from restante.storage.transaction import Database
-from restante.storage.types import TABLE_PREFIX
 
 TABLES = {table.name.removeprefix(TABLE_PREFIX): table for table in metadata.sorted_tables}
 

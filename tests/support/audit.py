@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from sqlalchemy.orm import Session
+
 from restante.audit.verify import ChainBreak, VerificationProgress, verify_batch
-from restante.session import Session
 
 
 def verify(session: Session) -> ChainBreak | None:

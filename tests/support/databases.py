@@ -11,8 +11,8 @@ from sqlalchemy import Engine, NullPool, QueuePool, create_engine, event
 from sqlalchemy.engine import make_url
 from sqlalchemy.util import LRUCache
 
+from restante.models import metadata
 from restante.storage.engine import make_engine
-from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS

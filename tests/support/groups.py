@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from sqlalchemy.orm import Session
+
 from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.exchange import ExchangeRequest
 from restante.inbox.leasing.settle import Settlement
@@ -12,7 +14,6 @@ from restante.inbox.publishing.idempotency import RequestKey, request_hash
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.requests import PublishRequest
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from testkit.factories import AgentInbox
 
 

@@ -6,9 +6,9 @@ from typing import Any
 
 from sqlalchemy import select
 
-from restante.storage.tables import metadata
+from restante.models import metadata
+from restante.models.base import TABLE_PREFIX
 from restante.storage.transaction import Database
-from restante.storage.types import TABLE_PREFIX
 
 
 def dump_tables(database: Database) -> dict[str, list[Any]]:

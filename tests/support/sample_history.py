@@ -8,16 +8,12 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
+from sqlalchemy.orm import Session
+
+from restante.models.stats import ALL_PROJECTS_ID, LATENCY_COLUMNS, InboxHistory, TenantHistory
 from restante.reporting.stats.depths import Depth, measure_depths
 from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, slot_start, upsert
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.stats import (
-    ALL_PROJECTS_ID,
-    LATENCY_COLUMNS,
-    inbox_history,
-    tenant_history,
-)
 
 MAX_INBOXES = 25
 INCIDENT = timedelta(hours=4)
@@ -53,8 +49,8 @@ def write_sample_history(session: Session, tenant_id: bytes) -> None:
             }
             keys = {"tenant_id": tenant_id, "project_id": project_id}
             tenant_rows.append({**keys, **times, **total, **latencies})
-    upsert(session, inbox_history, inbox_rows, replaced=["sampled_at"])
-    upsert(session, tenant_history, tenant_rows, replaced=["sampled_at"])
+    upsert(session, InboxHistory.__table__, inbox_rows, replaced=["sampled_at"])
+    upsert(session, TenantHistory.__table__, tenant_rows, replaced=["sampled_at"])
 
 
 def _past_slots(now: datetime) -> Iterator[dict[str, Any]]:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.access.callback_health import explain_result
 from blueprints.console.guard import permission_required
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.webhooks.attempts import may_diagnose
 from restante.webhooks.diagnostics import AttemptDetail, read_attempt
 from restante.webhooks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH

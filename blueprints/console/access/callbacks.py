@@ -10,6 +10,7 @@ from datetime import timedelta
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console import forms
@@ -22,12 +23,11 @@ from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante import errors
 from restante.audit.listing import list_entries
+from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status as EventStatus
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
 from restante.webhooks.callbacks import (
@@ -42,7 +42,7 @@ from restante.webhooks.diagnostics import read_attempt
 from restante.webhooks.health import load_health
 from restante.webhooks.manual import PreparedTest, prepare_test, retry_now, send_test
 from restante.webhooks.secrets import rotate_secret
-from restante_server.extensions import app_state, htmx, run_in_db_session
+from restante_server.extensions import app_state, htmx, run_transaction
 
 blueprint = Blueprint("callbacks", __name__)
 
@@ -211,7 +211,7 @@ def send_test_delivery(callback_id: str) -> Response:
 
     try:
         with state.challenger.acquire_slot(admin.tenant_id):
-            test = run_in_db_session(prepare)
+            test = run_transaction(prepare)
             if not isinstance(test, PreparedTest):
                 return test
             send_test(state.database, state.challenger.egress, test)
@@ -235,7 +235,7 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
 def retry(callback_id: str) -> Response:
     """End the callback's backoff. The view has its own transaction, so that an error undoes it."""
     try:
-        was_waiting = run_in_db_session(lambda s: retry_now(s, current_user.admin, callback_id))
+        was_waiting = run_transaction(lambda s: retry_now(s, current_user.admin, callback_id))
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
     notice = "retrying" if was_waiting else "not-waiting"
@@ -301,12 +301,12 @@ def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Respon
     ) as error:
         return _report_failure(callback_id, error)
     if htmx:
-        return run_in_db_session(lambda session: _render_callback(session, callback_id))
+        return run_transaction(lambda session: _render_callback(session, callback_id))
     return redirect(url_for(".show", callback_id=callback_id), 303)
 
 
 def _report_failure(callback_id: str, error: errors.RestanteError) -> Response:
-    return run_in_db_session(lambda s: _render_failure(s, callback_id, error))
+    return run_transaction(lambda s: _render_failure(s, callback_id, error))
 
 
 def _render_failure(session: Session, callback_id: str, error: errors.RestanteError) -> Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, field_errors, previous_result, save_result
@@ -16,7 +17,6 @@ from restante.auth.login.links import OperatorDisabled
 from restante.auth.login.sessions import LoginMethod, accepts_method
 from restante.errors import ValidationFailed
 from restante.permissions.roles import RULES, Permission, Role, role_allows
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("members", __name__)

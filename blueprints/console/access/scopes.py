@@ -8,6 +8,7 @@ from datetime import datetime
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, read_reason
@@ -24,7 +25,6 @@ from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes
 from restante.reporting.grant_effects import describe_effects
-from restante.session import Session
 
 blueprint = Blueprint("scopes", __name__)
 

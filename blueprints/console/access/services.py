@@ -7,6 +7,7 @@ from functools import partial
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -24,7 +25,6 @@ from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("services", __name__)

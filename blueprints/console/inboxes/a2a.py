@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.guard import permission_required
@@ -12,7 +13,6 @@ from restante.accounts.agents import change_agent
 from restante.accounts.tenants import load_protocols
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a", __name__)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
@@ -29,7 +30,6 @@ from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.used_features import has_memory
-from restante.session import Session
 from restante.webhooks.callbacks import list_for_review
 from restante.webhooks.health import load_health
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect, request
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
@@ -16,7 +17,6 @@ from restante.audit.entries import Action
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
-from restante.session import Session
 from restante.storage.clock import format_timestamp
 
 blueprint = Blueprint("agent_list_actions", __name__)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from flask import Blueprint, redirect, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.edit_form import EditForm, TextField, WholeNumberField, WordsField
@@ -18,7 +19,6 @@ from restante.context import context
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import list_answerers
-from restante.session import Session
 
 blueprint = Blueprint("agent_settings", __name__)
 

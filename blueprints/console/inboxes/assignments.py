@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console import forms
@@ -16,12 +17,11 @@ from restante.accounts.names import find_agent_id_by_name
 from restante.coordination.assignment_listing import STATE_ORDER, list_assignments, read_assignment
 from restante.coordination.assignments import OPEN_STATES, AssignmentState, cancel_assignment
 from restante.errors import EventFinal
+from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.reachability import get_reachability
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import read_inbox
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 blueprint = Blueprint("assignments", __name__)
 

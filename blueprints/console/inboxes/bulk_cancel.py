@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from flask import Blueprint, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -21,14 +22,13 @@ from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.errors import NotFound, ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.waiting_events import WaitingFilter, check_names
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
 
 blueprint = Blueprint("bulk_cancel", __name__)
 

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.guard import permission_required
@@ -15,6 +16,7 @@ from blueprints.console.lookups import load_names
 from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.reporting.conversations import (
     ACCESS_MINUTES,
@@ -23,9 +25,7 @@ from restante.reporting.conversations import (
     read_conversation,
 )
 from restante.reporting.event_labels import load_labels
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 
 blueprint = Blueprint("conversations", __name__)
 

@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, field_errors, previous_result, save_result
@@ -18,7 +19,6 @@ from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("credentials", __name__)

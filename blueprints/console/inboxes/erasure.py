@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, read_reason, read_typed_reason
@@ -14,11 +15,10 @@ from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, read_client
 from restante.erasure import agents, events
+from restante.ids import Prefix, decode_id
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 blueprint = Blueprint("erasure", __name__)
 

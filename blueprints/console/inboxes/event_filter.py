@@ -7,15 +7,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 
+from sqlalchemy.orm import Session
+
 from blueprints.console.forms import INVALID_CHOICE, parse_times
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.accounts.projects import load_projects
+from restante.ids import Prefix, decode_id
 from restante.lifecycle import Status
 from restante.reporting.event_filter import EventFilter
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 
 FILTER_FIELDS = (
     *("inbox", "project", "state", "type", "sender", "correlation_id", "ordering_key", "cause"),

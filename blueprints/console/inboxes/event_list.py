@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
@@ -22,6 +23,7 @@ from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event, read_content
@@ -36,9 +38,7 @@ from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
 from restante.reporting.search_terms import list_recent_terms
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante_server.extensions import app_state, run_in_db_session
+from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("event_list", __name__)
 
@@ -78,11 +78,11 @@ def open_payloads(session: Session) -> Response:
 @permission_required(Permission.EVENTS_READ, own_transactions=True)
 def show_payloads() -> Response:
     """List events with their payloads, or only those that match the search. Every load is audited."""
-    text, parsed = run_in_db_session(lambda session: (_read_view(session), _parse_filter(session)))
+    text, parsed = run_transaction(lambda session: (_read_view(session), _parse_filter(session)))
     if text is None:
-        return run_in_db_session(_render_without_view)
+        return run_transaction(_render_without_view)
     if parsed.errors:
-        return run_in_db_session(lambda session: _render(session, parsed, EventPage([]), text=text))
+        return run_transaction(lambda session: _render(session, parsed, EventPage([]), text=text))
     admin, database, query = current_user.admin, app_state().database, PayloadQuery(text)
     results: PayloadResults | None = None
     if text:
@@ -92,7 +92,7 @@ def show_payloads() -> Response:
         )
         page, payloads = results.page, results.payloads
     else:
-        page = run_in_db_session(lambda session: _list_events(session, parsed))
+        page = run_transaction(lambda session: _list_events(session, parsed))
         payloads = read_payloads(database, admin, parsed.filter, page, max_bytes=_PREVIEW_BYTES)
     context: dict[str, Any] = {
         "text": text,
@@ -101,7 +101,7 @@ def show_payloads() -> Response:
         "previews": {key: _build_preview(found, query.value) for key, found in payloads.items()},
         "view": request.args["view"],
     }
-    return run_in_db_session(
+    return run_transaction(
         lambda session: _render(session, parsed, page, reads_selected=True, **context)
     )
 

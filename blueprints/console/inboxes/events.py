@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import partial
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, read_reason
@@ -19,6 +20,7 @@ from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused
+from restante.ids import Prefix, decode_id
 from restante.inbox.cancel import cancel_as_administrator
 from restante.inbox.event_chain import load_chain
 from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
@@ -44,9 +46,7 @@ from restante.reporting.event_questions import list_questions
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import find_wait
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 
 blueprint = Blueprint("events", __name__)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -15,13 +16,12 @@ from blueprints.console.inboxes.agent import load_inbox
 from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.deliver_now import deliver_now
 from restante.inbox.leasing.operator_release import MAX_LEASES, release_leases
 from restante.permissions.roles import Permission
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_leases
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
 
 blueprint = Blueprint("leases", __name__)
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -29,7 +30,6 @@ from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import list_waits
-from restante.session import Session
 from restante.storage.pagination import Page
 
 blueprint = Blueprint("inboxes", __name__)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from flask import Blueprint
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 blueprint = Blueprint("metrics", __name__)
 

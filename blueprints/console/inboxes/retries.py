@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import partial
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import InvalidInput
@@ -16,8 +17,7 @@ from restante.inbox.deliver_now import retry_failed
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inbox_events import list_events
-from restante.session import Session
-from restante_server.extensions import run_in_db_session
+from restante_server.extensions import run_transaction
 
 blueprint = Blueprint("retries", __name__)
 
@@ -30,7 +30,7 @@ EVENTS_PER_REQUEST = 10_000
 def retry_all(agent_id: str) -> Response:
     """Retry the events that had failed when the form was shown, oldest first."""
     admin = current_user.admin
-    agent = run_in_db_session(lambda session: load_inbox(session, agent_id).agent)
+    agent = run_transaction(lambda session: load_inbox(session, agent_id).agent)
     list_url = partial(
         url_for, "console.inboxes.show", agent_id=agent_id, state="pending", retrying="yes"
     )
@@ -54,8 +54,8 @@ def retry_all(agent_id: str) -> Response:
         event_ids = [event.event_id for event in page.items]
         return retry_failed(session, admin, agent, event_ids, failed_by=shown_at), page.next_token
 
-    retried, token = run_in_db_session(partial(retry_page, token=None))
+    retried, token = run_transaction(partial(retry_page, token=None))
     while token and retried < EVENTS_PER_REQUEST:
-        count, token = run_in_db_session(partial(retry_page, token=token))
+        count, token = run_transaction(partial(retry_page, token=token))
         retried += count
     return redirect(list_url(retried=retried, more="yes" if token else None), 303)

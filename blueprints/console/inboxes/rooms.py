@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from flask import Blueprint, render_template, request
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 
 from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_names
 from blueprints.console.user import current_user
 from restante.coordination.room_listing import list_rooms
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 blueprint = Blueprint("rooms", __name__)
 

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 from flask import Blueprint, redirect, request, url_for
 from flask.typing import ResponseReturnValue
 from markupsafe import Markup
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError
@@ -18,7 +19,6 @@ from restante.auth.login.links import create_device_link
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.member_notifications.channels import find_channel
-from restante.session import Session
 from restante_server.config import is_loopback
 from restante_server.extensions import app_state
 

@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, urlencode
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -31,11 +32,10 @@ from restante.auth.oauth.consent import LoginRequest, approve_login, deny_login,
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.token_scopes import InvalidScope
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
-from restante_server.extensions import app_state, run_in_db_session
+from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("consent", __name__)
 
@@ -127,7 +127,7 @@ def _start() -> Response:
         if error.response_url is None or not client.is_verified:
             raise
         return redirect(error.response_url, 303)
-    return run_in_db_session(lambda session: _render_consent(session, pending))
+    return run_transaction(lambda session: _render_consent(session, pending))
 
 
 @blueprint.get("/consent")

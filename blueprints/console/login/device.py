@@ -10,6 +10,7 @@ from typing import Any
 
 from flask import Blueprint, abort, render_template, request
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.access.scope_labels import describe_scope
@@ -31,10 +32,9 @@ from restante.auth.oauth.device_approval import deny as deny_device
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.egress.addresses import get_network
 from restante.errors import LimitReached, NotFound, ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 
 blueprint = Blueprint("device", __name__)
 

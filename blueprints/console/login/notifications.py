@@ -6,6 +6,7 @@ import time
 
 from flask import Blueprint, redirect, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, field_errors
@@ -17,8 +18,7 @@ from restante.member_notifications.channels import delete_channel, save_channel
 from restante.member_notifications.messages import UNREACHABLE
 from restante.member_notifications.notifier import TESTS_PER_MINUTE, record_test
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante_server.extensions import app_state, make_member_notifier, run_in_db_session
+from restante_server.extensions import app_state, make_member_notifier, run_transaction
 
 blueprint = Blueprint("notifications", __name__)
 
@@ -57,8 +57,8 @@ def send_test() -> ResponseReturnValue:
                 state.challenger.pad_failure_time(started)
     except RateLimited:
         errors = {"test": f"You can send {TESTS_PER_MINUTE} tests a minute. Wait, then try again."}
-        return run_in_db_session(lambda s: render_account(s, FormError(errors=errors, status=429)))
-    run_in_db_session(lambda session: record_test(session, channel, error))
+        return run_transaction(lambda s: render_account(s, FormError(errors=errors, status=429)))
+    run_transaction(lambda session: record_test(session, channel, error))
     return _redirect_to_account()
 
 

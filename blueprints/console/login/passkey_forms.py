@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import request
+from sqlalchemy.orm import Session
 
 from blueprints.console.cookies import read_cookie
 from blueprints.console.responses import url_with_next
@@ -11,7 +12,6 @@ from restante.auth.login.passkeys import MAX_PASSKEYS
 from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
 from restante.auth.login.sessions import SignedIn
 from restante.errors import NotFound
-from restante.session import Session
 from restante_server.extensions import app_state
 
 FAILURE_MESSAGES = {

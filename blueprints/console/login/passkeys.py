@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from flask import Blueprint, jsonify, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
@@ -22,7 +23,6 @@ from restante.auth.login import passkeys
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.errors import ValidationFailed
 from restante.permissions.roles import SudoRequired
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("passkeys", __name__)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, jsonify, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api.auth import public, requires
@@ -25,8 +26,7 @@ from restante.auth.login import links
 from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import end_session, resume_session
-from restante.session import Session
-from restante_server.extensions import app_state, run_in_db_session
+from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("sign_in", __name__)
 
@@ -48,7 +48,7 @@ def start_passkey() -> Response:
     visitor = read_cookie(request, VISITOR_COOKIE)
     check_public_request(visitor)
     party = passkey_forms.require_relying_party()
-    options = run_in_db_session(lambda s: party.start_authentication(s, None, visitor or ""))
+    options = run_transaction(lambda s: party.start_authentication(s, None, visitor or ""))
     return jsonify(options)
 
 
@@ -63,7 +63,7 @@ def create_with_passkey() -> Response:
     )
     origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
-    result = run_in_db_session(
+    result = run_transaction(
         lambda s: party.sign_in(
             s, response, audit=origin, user_agent=user_agent, replaces=old_token
         )
@@ -122,7 +122,7 @@ def confirm(secret: str) -> ResponseReturnValue:
             visitor=visitor,
         )
 
-    return run_in_db_session(render_link)
+    return run_transaction(render_link)
 
 
 @blueprint.post("/sign-in/<secret>")
@@ -148,7 +148,7 @@ def create(secret: str) -> ResponseReturnValue:
             passkey_forms.url_after_link(session, login, next_url) if login else next_url,
         )
 
-    return run_in_db_session(use_link)
+    return run_transaction(use_link)
 
 
 @blueprint.post("/sign-out")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, jsonify, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api.auth import requires, signed_in
@@ -24,7 +25,6 @@ from restante.auth.login.links import LinkRejected, reauthenticate_by_link
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import LoginMethod
 from restante.errors import NotFound
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("sudo", __name__)

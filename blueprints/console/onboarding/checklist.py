@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.guard import permission_required
@@ -10,7 +11,6 @@ from blueprints.console.responses import home_url
 from blueprints.console.user import current_user
 from restante.accounts.tenants import dismiss_checklist
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 blueprint = Blueprint("checklist", __name__)
 

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from flask import Blueprint, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError
@@ -22,7 +23,6 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("connect", __name__)

@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from flask import Blueprint, abort, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.access.scope_labels import PRESETS, PRESETS_BY_NAME
@@ -27,10 +28,9 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
 from restante.errors import LimitReached, ValidationFailed
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, parse_scope
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 blueprint = Blueprint("new_agent", __name__)
 

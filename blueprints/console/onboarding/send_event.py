@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
@@ -23,14 +24,13 @@ from restante import errors
 from restante.accounts.clients import Client, list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.event_detail import inspect_event, read_payload
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante_server.extensions import app_state, get_db_session
+from restante_server.extensions import app_state, db
 
 blueprint = Blueprint("test_event", __name__)
 
@@ -68,7 +68,7 @@ class EventForm(EditForm):
     copy_of = TextField(optional=True)
 
     def validate_recipient(self, field: TextField) -> None:
-        field.data = find_recipient(get_db_session(), field.data)
+        field.data = find_recipient(db.session(), field.data)
         if field.data is None:
             raise ValidationError("No agent has this name or ID. Choose an agent from the list.")
 

@@ -10,6 +10,7 @@ from typing import Any
 import orjson
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
@@ -27,14 +28,13 @@ from restante.accounts.clients import list_clients
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import check_name
 from restante.accounts.redaction import RedactedJson
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.library import message
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.schedules import manage
 from restante.schedules.cron import explain_expression, load_zone
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("schedules", __name__)

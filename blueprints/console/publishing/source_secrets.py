@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, field_errors
@@ -17,7 +18,6 @@ from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.sources.manage import SourceDetails, get_source, update_source
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state

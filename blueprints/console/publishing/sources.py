@@ -10,6 +10,7 @@ from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
@@ -24,12 +25,11 @@ from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.sources import manage
 from restante.sources.counts import REFUSAL_WINDOW, REFUSALS
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
-from restante_server.extensions import app_state, get_db_session
+from restante_server.extensions import app_state, db
 
 blueprint = Blueprint("sources", __name__)
 
@@ -56,9 +56,7 @@ class RecipientsField(ListField):
             : manage.MAX_RECIPIENTS
         ]
         tenant_id, split = current_user.admin.tenant_id, super().parse
-        names = {
-            line for line in unclear if find_agent_id_by_name(get_db_session(), tenant_id, line)
-        }
+        names = {line for line in unclear if find_agent_id_by_name(db.session(), tenant_id, line)}
         return [item for line in lines for item in ([line] if line in names else split(line))]
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 import orjson
 from flask import Blueprint, render_template, request
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.console import forms
@@ -20,14 +21,13 @@ from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.inbox.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.amend import check_may_amend
 from restante.reporting.event_detail import inspect_event, read_payload
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("amend", __name__)

@@ -13,16 +13,16 @@ from typing import Any
 from urllib.parse import urlencode
 
 from flask import url_for
+from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import INVALID_CHOICE, InvalidInput, join_errors, parse_times
 from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
+from restante.ids import Prefix, decode_id
 from restante.quarantine.selection import FailureFilter
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 
 UNKNOWN_ID = bytes(16)
 TIME_RANGES = {"1": "Last hour", "24": "Last 24 hours", "168": "Last 7 days"}

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_names
 from blueprints.console.user import current_user
+from restante.ids import Prefix, decode_id, encode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs, remaining
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.canaries import load_canary
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
 
 blueprint = Blueprint("jobs", __name__)
 

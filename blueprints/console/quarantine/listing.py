@@ -9,6 +9,7 @@ from typing import Any
 import orjson
 from flask import Blueprint, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.forms import InvalidInput, join_errors
@@ -16,6 +17,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
 from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
@@ -27,8 +29,6 @@ from restante.reporting.event_labels import load_labels
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.search_terms import list_recent_terms
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 blueprint = Blueprint("quarantine", __name__)
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -21,14 +22,13 @@ from blueprints.console.quarantine.listing import list_causes
 from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import htmx
 
 blueprint = Blueprint("redrive", __name__)

@@ -8,6 +8,7 @@ from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api.body_limits import BodyLimit
@@ -19,12 +20,11 @@ from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, lookup_client
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
 from restante.reporting.event_detail import find_pull_request_url
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
 
 blueprint = Blueprint("questions", __name__)

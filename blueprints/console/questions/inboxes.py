@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.edit_form import EditForm, TextField, WordsField
@@ -18,12 +19,11 @@ from blueprints.console.user import current_user
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
 from restante.accounts.clients import lock_live_client
 from restante.accounts.names import MAX_NAME_LENGTH
+from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import list_answerers, set_answerers
 from restante.questions.inboxes import create_question_inbox
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 blueprint = Blueprint("question_inboxes", __name__)
 

@@ -10,6 +10,7 @@ from typing import Any
 import orjson
 from flask import Blueprint, render_template, request
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
@@ -27,7 +28,6 @@ from restante.audit.listing import StoredEntry, list_entries, read_entry
 from restante.audit.verify import begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
 from restante.permissions.roles import Permission, role_allows
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.forms import FormError
@@ -23,7 +24,6 @@ from restante.auth.server_keys import ServerKey, list_server_keys
 from restante.errors import ValidationFailed
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante_server.extensions import app_state
 

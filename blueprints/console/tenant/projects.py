@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.edit_form import EditField, EditForm, WholeNumberField
@@ -16,7 +17,6 @@ from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
-from restante.session import Session
 
 blueprint = Blueprint("projects", __name__)
 

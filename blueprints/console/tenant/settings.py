@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from flask import Blueprint, redirect, request, url_for
+from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console import edit_form
@@ -16,7 +17,6 @@ from restante.accounts.projects import list_projects
 from restante.accounts.tenants import TenantSettings, change_settings, read_settings
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
-from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("settings", __name__)

@@ -7,6 +7,7 @@ from typing import Annotated, Any, TypeVar
 
 from orjson import Fragment
 from pydantic import Field
+from sqlalchemy.orm import Session
 
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.fields import QUERY_INT, ClaimId, Consumer, QueryModel, Slug
@@ -14,10 +15,9 @@ from blueprints.api.internal import call_endpoint
 from blueprints.api.parsing import read_query
 from blueprints.api.raw_json import RawJson
 from blueprints.mcp.tools.errors import ToolFailure
+from restante.ids import Prefix, encode_id
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from restante_server.extensions import app_state
 
 T = TypeVar("T")

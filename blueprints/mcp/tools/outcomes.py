@@ -23,13 +23,13 @@ from blueprints.mcp.tools.publishing import LOOP_STOPPED
 from blueprints.mcp.tools.results import Result, build_source
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import InsufficientScope, NotFound, OutcomeUnknown, Overloaded, RestanteError
+from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.dismiss import dismiss_report
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction
-from restante.storage.ids import Prefix, decode_id
 
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
 _ANSWERED = "The answer is the result in untrusted_content."

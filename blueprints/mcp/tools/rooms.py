@@ -16,9 +16,9 @@ from blueprints.mcp.tools.publishing import LOOP_STOPPED, REPEATED, load_cause, 
 from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.coordination.rooms import find_room
+from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.hops import check_hops
 from restante.permissions.scopes import ScopeAction
-from restante.storage.ids import Prefix, decode_id
 
 _MISSING = "You are not a member of a room with the ID {!r}."
 

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 import orjson
-from sqlalchemy import delete, select
+from sqlalchemy import delete, insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.auth.login.sessions import SignedIn
-from restante.session import Session
+from restante.ids import new_id
+from restante.models.members import FormDraft
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import form_draft
 
 DRAFT_LIFETIME = timedelta(minutes=30)
 MAX_DRAFTS = 8
@@ -42,7 +42,7 @@ class Draft:
 
 def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> str:
     """Save a draft for one session, or for any session of an operator. Return its hex id."""
-    columns, draft_id = form_draft.c, new_id()
+    columns, draft_id = FormDraft, new_id()
     owner_id = owner.session_id if isinstance(owner, SignedIn) else owner.id
     existing = session.execute(
         select(columns.draft_id)
@@ -51,16 +51,17 @@ def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> st
     )
     if excess := list(existing.scalars())[MAX_DRAFTS - 1 :]:
         session.execute(
-            delete(form_draft).where(columns.draft_id.in_(excess), columns.session_id == owner_id)
+            delete(FormDraft).where(columns.draft_id.in_(excess), columns.session_id == owner_id)
         )
-    session.insert(
-        form_draft,
-        draft_id=draft_id,
-        session_id=owner_id,
-        action=draft.action,
-        return_path=draft.return_path,
-        fields=orjson.dumps(draft.fields),
-        expires_at=database_now(session) + DRAFT_LIFETIME,
+    session.execute(
+        insert(FormDraft).values(
+            draft_id=draft_id,
+            session_id=owner_id,
+            action=draft.action,
+            return_path=draft.return_path,
+            fields=orjson.dumps(draft.fields),
+            expires_at=database_now(session) + DRAFT_LIFETIME,
+        )
     )
     return draft_id.hex()
 
@@ -71,8 +72,8 @@ def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | 
         raw_id = bytes.fromhex(draft_id)
     except ValueError:
         return None
-    columns = form_draft.c
-    query = select(form_draft).where(
+    columns = FormDraft
+    query = select(FormDraft.__table__).where(
         columns.draft_id == raw_id,
         columns.session_id.in_((signed_in.session_id, signed_in.operator.id)),
         columns.expires_at > database_now(session),

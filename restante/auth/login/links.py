@@ -11,7 +11,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts import operators
 from restante.audit.chain import record
@@ -21,10 +22,10 @@ from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.context import context
 from restante.errors import RestanteError
+from restante.models.members import Member, SignInLink
 from restante.permissions.roles import Role, SudoRequired
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import operator, sign_in_link
+from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 _LINK_PREFIX = "rstl_"
@@ -86,14 +87,15 @@ def create_link(
     secret = new_secret(_LINK_PREFIX)
     is_for_device = purpose is LinkPurpose.SIGN_IN and issuer_id == user.id
     now = database_now(session)
-    session.insert(
-        sign_in_link,
-        link_hash=hash_secret(secret),
-        purpose=purpose.value,
-        operator_id=user.id,
-        issuer_id=issuer_id,
-        created_at=now,
-        expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
+    session.execute(
+        insert(SignInLink).values(
+            link_hash=hash_secret(secret),
+            purpose=purpose.value,
+            operator_id=user.id,
+            issuer_id=issuer_id,
+            created_at=now,
+            expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
+        )
     )
     reason = "another device" if is_for_device else purpose.value
     record(session, user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=reason)
@@ -116,24 +118,24 @@ def create_device_link(session: Session, signed_in: sessions.SignedIn, audit: Au
 
 def delete_unused_links(session: Session, user: operators.Operator) -> None:
     """Delete all of an operator's unused links."""
-    session.execute(delete(sign_in_link).filter_by(operator_id=user.id, used_at=None))
+    session.execute(delete(SignInLink).filter_by(operator_id=user.id, used_at=None))
 
 
 def is_recovery_link(session: Session, secret: str) -> bool:
     """Return whether the secret belongs to a recovery link, in any state."""
-    query = select(sign_in_link.c.purpose).filter_by(link_hash=hash_secret(secret))
+    query = select(SignInLink.purpose).filter_by(link_hash=hash_secret(secret))
     return bool(session.scalar(query) == LinkPurpose.RECOVERY)
 
 
 def _is_device_link(session: Session, secret: str) -> bool:
-    query = select(sign_in_link.c.purpose).filter_by(
-        link_hash=hash_secret(secret), issuer_id=sign_in_link.c.operator_id
+    query = select(SignInLink.purpose).filter_by(
+        link_hash=hash_secret(secret), issuer_id=SignInLink.operator_id
     )
     return bool(session.scalar(query) == LinkPurpose.SIGN_IN)
 
 
 def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
-    query = select(sign_in_link.c.issuer_id).filter_by(link_hash=hash_secret(secret))
+    query = select(SignInLink.issuer_id).filter_by(link_hash=hash_secret(secret))
     has_issuer = session.scalar(query) is not None
     return sessions.LoginMethod.CONSOLE_LINK if has_issuer else sessions.LoginMethod.LINK
 
@@ -141,11 +143,9 @@ def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
 def inspect_link(session: Session, secret: str) -> operators.Operator | LinkRejected:
     """Return the operator that a link would sign in, without consuming the link."""
     row = session.execute(
-        operators.select_operators(
-            sign_in_link.c.used_at, sign_in_link.c.expires_at, sign_in_link.c.issuer_id
-        )
-        .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
-        .where(sign_in_link.c.link_hash == hash_secret(secret))
+        operators.select_operators(SignInLink.used_at, SignInLink.expires_at, SignInLink.issuer_id)
+        .join(SignInLink, SignInLink.operator_id == Member.operator_id)
+        .where(SignInLink.link_hash == hash_secret(secret))
     ).one_or_none()
     if row is None:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
@@ -168,12 +168,13 @@ def consume_link(session: Session, secret: str) -> operators.Operator | LinkReje
     if isinstance(result, LinkRejected):
         return result
     operators.lock_operator(session, result.id)
-    consumed = session.execute(
-        update(sign_in_link)
+    consumed = change_rows(
+        session,
+        update(SignInLink)
         .filter_by(link_hash=hash_secret(secret), used_at=None)
-        .values(used_at=database_now(session))
+        .values(used_at=database_now(session)),
     )
-    if not consumed.rowcount:
+    if not consumed:
         return LinkRejected(LinkRejectionReason.SPENT, result)
     if not operators.mark_signed_in(session, result):
         return LinkRejected(LinkRejectionReason.DISABLED, result)

@@ -14,8 +14,10 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Row, Select, func, select
+from sqlalchemy import Row, func, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts import approved_logins
 from restante.accounts.operators import (
     OPERATORS,
@@ -34,13 +36,13 @@ from restante.auth.login import sessions as login_sessions
 from restante.auth.login.links import LinkPurpose, create_link, delete_unused_links
 from restante.auth.login.passkeys import Passkey, list_passkeys, remove_all_passkeys
 from restante.errors import NotFound, RestanteError, ValidationFailed
+from restante.ids import Prefix, decode_id
+from restante.models.members import MemberSession
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission, Role
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.loading import fetch_one
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.accounts import operator, operator_session
 
 MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
 """The roles that a member of a tenant can have."""
@@ -86,7 +88,9 @@ def _load_page(
 ) -> Page[Member]:
     list_key = ("members", tenant_id.hex() if tenant_id else "")
     query = _select_members(session, tenant_id)
-    page = fetch_page(session, query, list_key, by=operator.c.email, limit=limit, token=token)
+    page = fetch_page(
+        session, query, list_key, by=models.members.Member.email, limit=limit, token=token
+    )
     return page.map(_build_member)
 
 
@@ -256,16 +260,16 @@ def is_last_administrator(session: Session, admin: Administrator, target: Operat
     return set(admin_ids) == {target.id}
 
 
-def _select_admin_ids(admin: Administrator) -> Select[Any]:
+def _select_admin_ids(admin: Administrator) -> AnySelect:
     """Select the ids of the tenant's active administrators, in ascending order."""
     return (
-        select(operator.c.operator_id)
+        select(models.members.Member.operator_id)
         .filter_by(
             tenant_id=admin.tenant_id,
             role=Role.TENANT_ADMIN.value,
             status=OperatorStatus.ACTIVE.value,
         )
-        .order_by(operator.c.operator_id)
+        .order_by(models.members.Member.operator_id)
     )
 
 
@@ -292,19 +296,21 @@ def _parse_role(text: str) -> Role:
     return Role(text)
 
 
-def _select_members(session: Session, tenant_id: bytes | None) -> Select[Any]:
+def _select_members(session: Session, tenant_id: bytes | None) -> AnySelect:
     roles = MEMBER_ROLES if tenant_id else (Role.PLATFORM_ADMIN,)
     open_sessions = (
         select(func.count())
         .where(
-            operator_session.c.operator_id == operator.c.operator_id,
-            operator_session.c.expires_at > database_now(session),
+            MemberSession.operator_id == models.members.Member.operator_id,
+            MemberSession.expires_at > database_now(session),
         )
         .label("sessions")
     )
-    return select_operators(operator.c.created_at, operator.c.signed_in_at, open_sessions).where(
-        operator.c.tenant_id == tenant_id,
-        operator.c.role.in_([role.value for role in roles]),
+    return select_operators(
+        models.members.Member.created_at, models.members.Member.signed_in_at, open_sessions
+    ).where(
+        models.members.Member.tenant_id == tenant_id,
+        models.members.Member.role.in_([role.value for role in roles]),
     )
 
 
@@ -314,11 +320,15 @@ def _find_member(
     operator_id = decode_id(Prefix.OPERATOR, public_id)
     if locked:
         conditions = (
-            operator.c.operator_id == operator_id,
-            operator.c.tenant_id == admin.tenant_id,
+            models.members.Member.operator_id == operator_id,
+            models.members.Member.tenant_id == admin.tenant_id,
         )
-        session.execute(select(operator.c.operator_id).where(*conditions).with_for_update())
-    query = _select_members(session, admin.tenant_id).where(operator.c.operator_id == operator_id)
+        session.execute(
+            select(models.members.Member.operator_id).where(*conditions).with_for_update()
+        )
+    query = _select_members(session, admin.tenant_id).where(
+        models.members.Member.operator_id == operator_id
+    )
     return _build_member(fetch_one(session, query))
 
 

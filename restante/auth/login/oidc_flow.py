@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from urllib.parse import urlencode, urlsplit
 
+from sqlalchemy.orm import Session
+
 from restante.audit.entries import AuditContext
 from restante.auth.login import oidc_client, oidc_state, oidc_users
 from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
@@ -23,7 +25,6 @@ from restante.auth.login.sessions import resume_session
 from restante.auth.rate_limits import limit_attempts
 from restante.crypto import Encryptor
 from restante.egress.addresses import get_network
-from restante.session import Session
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.oidc")

@@ -11,12 +11,13 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, select
+from sqlalchemy import delete, insert, select
+from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
-from restante.session import Session
+from restante.models.members import OidcTransaction
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.tables.accounts import oidc_transaction
+from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 LOGIN_STATE_LIFETIME = timedelta(minutes=10)
@@ -71,16 +72,17 @@ def create_login_state(
     """Store a new login. `browser` is a cookie value that the callback must present again."""
     login = LoginSecrets(state=new_secret(), nonce=new_secret(), verifier=new_secret())
     now, state_hash = database_now(session), hash_secret(login.state)
-    session.insert(
-        oidc_transaction,
-        state_hash=state_hash,
-        browser_hash=hash_secret(browser),
-        nonce_hash=hash_secret(login.nonce),
-        verifier_encrypted=encryptor.encrypt(login.verifier.encode(), state_hash.hex()),
-        return_path=return_path,
-        session_id=session_id,
-        created_at=now,
-        expires_at=now + LOGIN_STATE_LIFETIME,
+    session.execute(
+        insert(OidcTransaction).values(
+            state_hash=state_hash,
+            browser_hash=hash_secret(browser),
+            nonce_hash=hash_secret(login.nonce),
+            verifier_encrypted=encryptor.encrypt(login.verifier.encode(), state_hash.hex()),
+            return_path=return_path,
+            session_id=session_id,
+            created_at=now,
+            expires_at=now + LOGIN_STATE_LIFETIME,
+        )
     )
     return login
 
@@ -95,18 +97,20 @@ def consume_login_state(
     if len(state) > _MAX_STATE_LENGTH:
         return InvalidState.EXPIRED
     state_hash = hash_secret(state)
-    row = session.execute(select(oidc_transaction).filter_by(state_hash=state_hash)).one_or_none()
+    row = session.execute(
+        select(OidcTransaction.__table__).filter_by(state_hash=state_hash)
+    ).one_or_none()
     now = database_now(session)
     if row is None or row.expires_at <= now:
         return InvalidState.EXPIRED
     if browser is None or not hmac.compare_digest(hash_secret(browser), row.browser_hash):
         return InvalidState.OTHER_BROWSER
-    deleted = session.execute(delete(oidc_transaction).filter_by(state_hash=state_hash))
+    deleted = change_rows(session, delete(OidcTransaction).filter_by(state_hash=state_hash))
     try:
         verifier = encryptor.decrypt(row.verifier_encrypted, state_hash.hex()).decode()
     except DecryptionFailed:  # The login started before the secret key was changed.
         return InvalidState.EXPIRED
-    if not deleted.rowcount:
+    if not deleted:
         return InvalidState.EXPIRED
     return LoginState(
         nonce_hash=row.nonce_hash,

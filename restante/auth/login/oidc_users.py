@@ -22,6 +22,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
     Operator,
@@ -44,10 +45,10 @@ from restante.auth.login.oidc_settings import SKEW_SECONDS, GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
+from restante.models.members import Member
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante.storage.clock import to_unix_time
-from restante.storage.tables.accounts import operator
+from restante.storage.loading import change_rows
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
@@ -66,7 +67,7 @@ class UnknownUserReason(StrEnum):
 
 def find_bound_operators(session: Session, key: bytes, *where: Any) -> list[Operator]:
     """Return the operators that are bound to an identity's key."""
-    return find_operators(session, operator.c.oidc_hash == key, *where)
+    return find_operators(session, Member.oidc_hash == key, *where)
 
 
 def resolve_by_invitation(
@@ -75,7 +76,7 @@ def resolve_by_invitation(
     """Return the identity's enabled operators, after binding those invited by its verified email."""
     bound = find_bound_operators(session, identity.key)
     address = identity.verified_email
-    same_email = find_operators(session, operator.c.email == address) if address else []
+    same_email = find_operators(session, Member.email == address) if address else []
     tenants = {candidate.tenant_id for candidate in bound}
     unbound = [
         candidate
@@ -99,14 +100,15 @@ def bind_identity(
 ) -> None:
     """Bind an operator to an identity, and delete their unused links in favour of the provider."""
     with retry_on_duplicate():
-        result = session.execute(
-            update(operator)
+        result = change_rows(
+            session,
+            update(Member)
             .filter_by(operator_id=user.id, oidc_hash=None)
             .values(
                 oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
-            )
+            ),
         )
-    if not result.rowcount:
+    if not result:
         raise RetryTransaction
     delete_unused_links(session, user)
     reason = f"linked {user.email} to the subject {identity.subject} at {identity.issuer}"
@@ -391,7 +393,7 @@ def list_other_operators(session: Session, signed_in: sessions.SignedIn) -> list
     key = signed_in.operator.subject_key
     if key is None or signed_in.method is not sessions.LoginMethod.OIDC:
         return []
-    confirmed = operator.c.signed_in_at >= signed_in.created_at
+    confirmed = Member.signed_in_at >= signed_in.created_at
     operators = find_bound_operators(session, key, confirmed)
     return [
         candidate

@@ -16,11 +16,11 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.crypto import derive_key
-from restante.session import Session
+from restante.models.members import UsedChallenge
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
-from restante.storage.tables.accounts import used_challenge
 from restante.storage.transaction import retry_on_duplicate
 
 CHALLENGE_LIFETIME = timedelta(minutes=5)
@@ -56,7 +56,9 @@ class Challenges:
         expected = (_sign(key, body, ceremony, browser) for key in self._keys)
         if not any(hmac.compare_digest(challenge, signed) for signed in expected):
             return False
-        used = select(used_challenge).where(used_challenge.c.challenge_hash == _hash(challenge))
+        used = select(UsedChallenge.__table__).where(
+            UsedChallenge.challenge_hash == _hash(challenge)
+        )
         is_unused = session.execute(used).first() is None
         return is_unused and database_now(session) < _read_expiry(challenge)
 
@@ -65,7 +67,7 @@ def mark_used(session: Session, challenge: bytes) -> None:
     """Record an open challenge as used. Of two concurrent callers, one retries and finds it used."""
     row = {"challenge_hash": _hash(challenge), "expires_at": _read_expiry(challenge)}
     with retry_on_duplicate():
-        session.execute(insert(used_challenge).values(row))
+        session.execute(insert(UsedChallenge).values(row))
 
 
 def _sign(key: bytes, body: bytes, ceremony: Ceremony, browser: str) -> bytes:

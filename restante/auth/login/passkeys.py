@@ -12,17 +12,17 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import delete, update
+from sqlalchemy import delete, insert, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Operator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ValidationFailed
-from restante.session import Session
+from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import passkey
+from restante.storage.loading import RowLoader, change_rows
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 MAX_PASSKEYS = 20
@@ -61,7 +61,7 @@ class Passkey:
     public_id = PublicIdProperty(Prefix.PASSKEY)
 
 
-_PASSKEYS = RowLoader(Passkey, passkey)
+_PASSKEYS = RowLoader(Passkey, models.members.Passkey.__table__)
 
 
 def check_passkey_name(text: str) -> str:
@@ -74,12 +74,14 @@ def check_passkey_name(text: str) -> str:
 
 def list_passkeys(session: Session, owner: Operator) -> list[Passkey]:
     """Return an operator's passkeys for all host names, oldest first."""
-    return _load(session, passkey.c.operator_id == owner.id)
+    return _load(session, models.members.Passkey.operator_id == owner.id)
 
 
 def find_passkey(session: Session, credential_id: bytes) -> Passkey | None:
     """Return the passkey with an authenticator's credential id, or None."""
-    return next(iter(_load(session, passkey.c.credential_hash == _hash(credential_id))), None)
+    return next(
+        iter(_load(session, models.members.Passkey.credential_hash == _hash(credential_id))), None
+    )
 
 
 def add_passkey(
@@ -88,29 +90,31 @@ def add_passkey(
     """Store a verified credential. The caller has checked the name, and that the id is new."""
     passkey_id = new_id()
     with retry_on_duplicate():
-        session.insert(
-            passkey,
-            passkey_id=passkey_id,
-            operator_id=owner.id,
-            name=name,
-            rp_id=credential.rp_id,
-            credential_id=credential.id,
-            credential_hash=_hash(credential.id),
-            public_key=credential.public_key,
-            sign_count=credential.sign_count,
-            created_at=database_now(session),
+        session.execute(
+            insert(models.members.Passkey).values(
+                passkey_id=passkey_id,
+                operator_id=owner.id,
+                name=name,
+                rp_id=credential.rp_id,
+                credential_id=credential.id,
+                credential_hash=_hash(credential.id),
+                public_key=credential.public_key,
+                sign_count=credential.sign_count,
+                created_at=database_now(session),
+            )
         )
     _record_change(session, Action.PASSKEY_CREATE, owner, passkey_id, name=name, audit=audit)
 
 
 def record_use(session: Session, used: Passkey, sign_count: int) -> None:
     """Save the time and the new counter. Retry the transaction if the passkey has changed."""
-    result = session.execute(
-        update(passkey)
+    result = change_rows(
+        session,
+        update(models.members.Passkey)
         .filter_by(passkey_id=used.id, sign_count=used.credential.sign_count)
-        .values(sign_count=sign_count, used_at=database_now(session))
+        .values(sign_count=sign_count, used_at=database_now(session)),
     )
-    if not result.rowcount:
+    if not result:
         raise RetryTransaction
 
 
@@ -120,7 +124,11 @@ def rename_passkey(
     """Rename one of an operator's passkeys. Raises NotFound or ValidationFailed."""
     found, name = _get(session, owner, public_id), check_passkey_name(name)
     if name != found.name:
-        session.execute(update(passkey).where(passkey.c.passkey_id == found.id).values(name=name))
+        session.execute(
+            update(models.members.Passkey)
+            .where(models.members.Passkey.passkey_id == found.id)
+            .values(name=name)
+        )
         _record_change(session, Action.PASSKEY_RENAME, owner, found.id, name=name, audit=audit)
 
 
@@ -138,8 +146,10 @@ def remove_all_passkeys(session: Session, owner: Operator, *, audit: AuditContex
 
 
 def _remove(session: Session, owner: Operator, found: Passkey, audit: AuditContext) -> None:
-    result = session.execute(delete(passkey).where(passkey.c.passkey_id == found.id))
-    if result.rowcount:
+    result = change_rows(
+        session, delete(models.members.Passkey).where(models.members.Passkey.passkey_id == found.id)
+    )
+    if result:
         _record_change(
             session, Action.PASSKEY_REMOVE, owner, found.id, name=found.name, audit=audit
         )
@@ -154,8 +164,13 @@ def _get(session: Session, owner: Operator, public_id: str) -> Passkey:
 
 
 def _load(session: Session, condition: Any) -> list[Passkey]:
-    query = _PASSKEYS.select(*passkey.c["rp_id", "credential_id", "public_key", "sign_count"])
-    rows = session.execute(query.where(condition).order_by(passkey.c.passkey_id))
+    query = _PASSKEYS.select(
+        models.members.Passkey.rp_id,
+        models.members.Passkey.credential_id,
+        models.members.Passkey.public_key,
+        models.members.Passkey.sign_count,
+    )
+    rows = session.execute(query.where(condition).order_by(models.members.Passkey.passkey_id))
     return [
         _PASSKEYS.build(
             row, credential=Credential(row.rp_id, row.credential_id, row.public_key, row.sign_count)

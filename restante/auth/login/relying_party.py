@@ -16,6 +16,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import webauthn
+from sqlalchemy.orm import Session
 from webauthn import helpers
 from webauthn.helpers import structs
 
@@ -32,7 +33,6 @@ from restante.auth.login.passkeys import MAX_PASSKEYS, Credential, Passkey
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import SudoRequired
-from restante.session import Session
 
 MAX_CREDENTIAL_ID_BYTES = 1_023
 MAX_PUBLIC_KEY_BYTES = 2_048

@@ -14,7 +14,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import delete, exists, select, update
+from sqlalchemy import delete, exists, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
     OPERATORS,
@@ -27,12 +28,11 @@ from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound
+from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
+from restante.models.members import Member, MemberSession
 from restante.permissions.roles import PermissionDenied
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import operator, operator_session
+from restante.storage.loading import RowLoader, change_rows
 from restante.tokens import hash_secret, new_secret
 
 TOUCH_INTERVAL = timedelta(minutes=1)
@@ -40,10 +40,10 @@ TOUCH_INTERVAL = timedelta(minutes=1)
 
 _SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
 _MAX_USER_AGENT_LENGTH = 512
-_COLLEAGUE = operator.alias("colleague")
+_COLLEAGUE = Member.__table__.alias("colleague")
 _HAS_COLLEAGUES = exists().where(
-    _COLLEAGUE.c.tenant_id.is_not_distinct_from(operator.c.tenant_id),
-    _COLLEAGUE.c.operator_id != operator.c.operator_id,
+    _COLLEAGUE.c.tenant_id.is_not_distinct_from(Member.tenant_id),
+    _COLLEAGUE.c.operator_id != Member.operator_id,
     _COLLEAGUE.c.status != OperatorStatus.DISABLED.value,
 )
 
@@ -82,7 +82,7 @@ class SignedIn:
         return is_earlier and self.method is LoginMethod.CONSOLE_LINK
 
 
-_SESSIONS = RowLoader(SignedIn, operator_session)
+_SESSIONS = RowLoader(SignedIn, MemberSession.__table__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class SessionSummary:
     public_id = PublicIdProperty(Prefix.SESSION, "session_id")
 
 
-_SUMMARIES = RowLoader(SessionSummary, operator_session)
+_SUMMARIES = RowLoader(SessionSummary, MemberSession.__table__)
 
 
 def accepts_method(session: Session, method: LoginMethod) -> bool:
@@ -136,18 +136,19 @@ def begin_session(
     _require_method(session, method)
     token = new_secret(_SESSION_PREFIX)
     now, session_id = database_now(session), new_id()
-    session.insert(
-        operator_session,
-        session_id=session_id,
-        token_hash=hash_secret(token),
-        operator_id=user.id,
-        method=method.value,
-        created_at=now,
-        seen_at=now,
-        expires_at=_compute_expiry(session, created_at=now, seen_at=now),
-        sudo_at=None if authenticated_ago is None else now - authenticated_ago,
-        address=audit.address,
-        user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
+    session.execute(
+        insert(MemberSession).values(
+            session_id=session_id,
+            token_hash=hash_secret(token),
+            operator_id=user.id,
+            method=method.value,
+            created_at=now,
+            seen_at=now,
+            expires_at=_compute_expiry(session, created_at=now, seen_at=now),
+            sudo_at=None if authenticated_ago is None else now - authenticated_ago,
+            address=audit.address,
+            user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
+        )
     )
     _record(session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value)
     return token
@@ -166,7 +167,7 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
         return None
     if extend and now - row.seen_at >= TOUCH_INTERVAL:
         session.execute(
-            update(operator_session)
+            update(MemberSession)
             .filter_by(session_id=row.session_id)
             .values(
                 seen_at=now,
@@ -197,14 +198,14 @@ def end_session(session: Session, token: str | None, *, audit: AuditContext = IN
     if row is None:
         return
     delete_device_links(session, OPERATORS.build(row).id)
-    statement = delete(operator_session).where(operator_session.c.session_id == row.session_id)
-    if session.execute(statement).rowcount:
+    statement = delete(MemberSession).where(MemberSession.session_id == row.session_id)
+    if change_rows(session, statement):
         _record(session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit)
 
 
 def list_sessions(session: Session, operator_id: bytes) -> list[SessionSummary]:
     """Return an operator's live sessions, newest first."""
-    columns = operator_session.c
+    columns = MemberSession
     is_live = columns.expires_at > database_now(session)
     query = _SUMMARIES.select().where(columns.operator_id == operator_id, is_live)
     return _SUMMARIES.all(session, query.order_by(columns.session_id.desc()))
@@ -216,10 +217,10 @@ def revoke_session(
     """End one of an operator's sessions by its `ses_…` id. Raises NotFound if there is none."""
     session_id = decode_id(Prefix.SESSION, public_id)
     delete_device_links(session, user.id)
-    result = session.execute(
-        delete(operator_session).filter_by(session_id=session_id, operator_id=user.id)
+    result = change_rows(
+        session, delete(MemberSession).filter_by(session_id=session_id, operator_id=user.id)
     )
-    if session_id is None or not result.rowcount:
+    if session_id is None or not result:
         raise NotFound
     record(session, user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email)
 
@@ -234,19 +235,17 @@ def revoke_all_sessions(
     """End all of an operator's sessions except `except_id`, and return how many ended."""
     delete_device_links(session, user.id)
     conditions = [
-        operator_session.c.operator_id == user.id,
-        operator_session.c.expires_at > database_now(session),
+        MemberSession.operator_id == user.id,
+        MemberSession.expires_at > database_now(session),
     ]
     if except_id is not None:
-        conditions.append(operator_session.c.session_id != except_id)
-    result = session.execute(
-        select(operator_session.c.session_id).where(*conditions).with_for_update()
-    )
+        conditions.append(MemberSession.session_id != except_id)
+    result = session.execute(select(MemberSession.session_id).where(*conditions).with_for_update())
     ended = sorted(result.scalars())
     session.execute(
-        delete(operator_session).where(
-            operator_session.c.session_id.in_(ended),
-            operator_session.c.operator_id == user.id,
+        delete(MemberSession).where(
+            MemberSession.session_id.in_(ended),
+            MemberSession.operator_id == user.id,
         )
     )
     for session_id in ended:
@@ -267,7 +266,7 @@ def _find_session(session: Session, token: str | None) -> Any:
     """Return the row of a cookie's session with its operator, even if it has expired, or None."""
     if token is None:
         return None
-    columns = operator_session.c
+    columns = MemberSession
     query = (
         select_operators(
             _HAS_COLLEAGUES.label("has_colleagues"),
@@ -275,7 +274,7 @@ def _find_session(session: Session, token: str | None) -> Any:
             columns.seen_at,
             columns.expires_at,
         )
-        .join(operator_session, columns.operator_id == operator.c.operator_id)
+        .join(MemberSession, columns.operator_id == Member.operator_id)
         .where(columns.token_hash == hash_secret(token))
     )
     return session.execute(query).one_or_none()
@@ -337,11 +336,12 @@ def switch_operator(
 
 def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any) -> str:
     token = new_secret(_SESSION_PREFIX)
-    result = session.execute(
-        update(operator_session)
+    result = change_rows(
+        session,
+        update(MemberSession)
         .filter_by(session_id=signed_in.session_id, operator_id=signed_in.operator.id)
-        .values(token_hash=hash_secret(token), **values)
+        .values(token_hash=hash_secret(token), **values),
     )
-    if not result.rowcount:
+    if not result:
         raise NotFound
     return token

@@ -19,16 +19,17 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA512
+from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.oauth.login_clients import get_document_host
 from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
-from restante.session import Session
+from restante.ids import Prefix, encode_id
+from restante.models.auth import UsedAssertion
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.auth import used_assertion
 from restante.tokens import decode_base64url, hash_secret
 
 _P256_BYTES = 32
@@ -226,11 +227,12 @@ def _require_timestamp(value: object) -> float:
 
 def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at: float) -> bool:
     try:
-        session.insert(
-            used_assertion,
-            principal_id=principal_id,
-            jti_hash=hash_secret(jti),
-            expires_at=from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS),
+        session.execute(
+            insert(UsedAssertion).values(
+                principal_id=principal_id,
+                jti_hash=hash_secret(jti),
+                expires_at=from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS),
+            )
         )
     except IntegrityError:
         return False

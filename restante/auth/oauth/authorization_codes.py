@@ -13,7 +13,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from sqlalchemy import select, update
+from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -24,10 +25,9 @@ from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, find_remaining_scope
 from restante.auth.oauth.login_clients import get_document_host
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
-from restante.session import Session
+from restante.ids import Prefix, encode_id
+from restante.models.auth import AuthorizationCode
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.auth import authorization_code
 from restante.tokens import hash_secret, new_secret
 
 LIFETIME = timedelta(minutes=5)
@@ -60,20 +60,21 @@ def save_code(session: Session, code: str, approval: Approval, *, code_challenge
     """Store the code of an approved login. `code_challenge` is an S256 challenge (RFC 7636)."""
     client, audience = approval.request.client, approval.request.audience
     source = get_document_host(client.client_id) or client.client_id
-    session.insert(
-        authorization_code,
-        code_hash=hash_secret(code),
-        client=client.client_id,
-        # The name comes last, so that a long one cannot push the verified part out.
-        description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
-        redirect_uri=approval.request.redirect_uri,
-        code_challenge=code_challenge,
-        audience=audience.value,
-        tenant_id=approval.tenant_id,
-        principal_id=approval.principal_id,
-        granted_scopes=" ".join(approval.scopes),
-        approved_by=approval.approved_by,
-        expires_at=database_now(session) + LIFETIME,
+    session.execute(
+        insert(AuthorizationCode).values(
+            code_hash=hash_secret(code),
+            client=client.client_id,
+            # The name comes last, so that a long one cannot push the verified part out.
+            description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
+            redirect_uri=approval.request.redirect_uri,
+            code_challenge=code_challenge,
+            audience=audience.value,
+            tenant_id=approval.tenant_id,
+            principal_id=approval.principal_id,
+            granted_scopes=" ".join(approval.scopes),
+            approved_by=approval.approved_by,
+            expires_at=database_now(session) + LIFETIME,
+        )
     )
 
 
@@ -81,7 +82,7 @@ def lock_code(
     session: Session, code: str, *, client: str, redirect_uri: str | None, audit: AuditContext
 ) -> StoredCode | None:
     """Lock a code that this client can redeem. For any other code, audit why and return None."""
-    query = select(authorization_code).filter_by(code_hash=hash_secret(code))
+    query = select(AuthorizationCode.__table__).filter_by(code_hash=hash_secret(code))
     row = session.execute(query.with_for_update()).one_or_none()
     if row is None:
         record_code_denial(session, None, "unknown", audit=audit)
@@ -126,7 +127,7 @@ def redeem_code(
     )
     grant = create_family(session, login, now=database_now(session))
     session.execute(
-        update(authorization_code)
+        update(AuthorizationCode)
         .filter_by(code_hash=code.code_hash)
         .values(family_id=grant.family_id)
     )

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.oauth.login_clients import (
@@ -27,9 +28,8 @@ from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import MAX_RESPONSE_BYTES, Purpose
 from restante.errors import RateLimited
+from restante.models.auth import AuthorizationCode, Login, RefreshToken
 from restante.semaphore import ANONYMOUS
-from restante.session import Session
-from restante.storage.tables.auth import authorization_code, refresh_family, refresh_token
 from restante.tokens import hash_secret
 
 log = logging.getLogger("restante.identity")
@@ -56,13 +56,13 @@ def allow_key_fetch(session: Session, client_id: str, grant: str) -> str | None:
     client = find_login_client(session, client_id)
     if client is None or client.jwks_uri is None:
         return None
-    code, family, hashed = authorization_code.c, refresh_family.c, hash_secret(grant)
+    code, family, hashed = AuthorizationCode, Login, hash_secret(grant)
     agent = session.scalar(
         select(code.principal_id).where(code.code_hash == hashed, code.client == client_id)
     ) or session.scalar(
         select(family.principal_id)
-        .join(refresh_token, refresh_token.c.family_id == family.family_id)
-        .where(refresh_token.c.token_hash == hashed, family.client == client_id)
+        .join(RefreshToken, RefreshToken.family_id == family.family_id)
+        .where(RefreshToken.token_hash == hashed, family.client == client_id)
     )
     if agent is not None:
         with suppress(RateLimited):  # The keys of the last fetch still apply.

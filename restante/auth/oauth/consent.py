@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -20,11 +22,10 @@ from restante.auth.oauth.device_approval import (
 )
 from restante.auth.oauth.login_clients import APPROVED_LIFETIME, LoginClient, keep_client
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.permissions.token_scopes import MAX_SCOPES, expand_grants
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 _SUGGESTED_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
 

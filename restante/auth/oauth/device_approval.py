@@ -17,6 +17,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from sqlalchemy import func, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, load_agent
 from restante.accounts.grants import get_grants
@@ -30,17 +31,15 @@ from restante.context import UserCodeHasher, context
 from restante.crypto import derive_key
 from restante.egress.addresses import get_network
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
+from restante.models.accounts import Client
+from restante.models.auth import Credential, DeviceAuthorization, Login
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import GRANTED, MAX_SCOPES, InvalidScope, expand_grants
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import device_authorization as device
-from restante.storage.tables.auth import refresh_family
 
 USER_CODE_ALPHABET = "BCDFGHJKLMNPQRSTVWXZ"
 """There are no vowels, to avoid words, and no digits, to avoid confusing 0 and O."""
@@ -140,7 +139,9 @@ class DeviceRequest:
     granted_scopes: str | None = None
 
 
-_REQUESTS = RowLoader(DeviceRequest, device, code_hash=device.c.device_code_hash)
+_REQUESTS = RowLoader(
+    DeviceRequest, DeviceAuthorization.__table__, code_hash=DeviceAuthorization.device_code_hash
+)
 
 
 def find_device_request(
@@ -163,9 +164,9 @@ def find_device_request(
         subjects.append(f"{tenant_subject}:{get_network(audit.address)}")
     check_failure_limit(session, subjects, limit=MAX_WRONG_CODES)
     check_failure_limit(session, [tenant_subject], limit=MAX_WRONG_CODES_PER_TENANT)
-    query = _REQUESTS.select(device.c.tenant_id, device.c.status, device.c.decided_by).where(
-        device.c.user_code_hash.in_(get_user_codes(session).hashes(user_code))
-    )
+    query = _REQUESTS.select(
+        DeviceAuthorization.tenant_id, DeviceAuthorization.status, DeviceAuthorization.decided_by
+    ).where(DeviceAuthorization.user_code_hash.in_(get_user_codes(session).hashes(user_code)))
     row = session.execute(query.with_for_update()).one_or_none()
     # Read the clock in every case, so that timing does not reveal whether the code exists.
     now = database_now(session)
@@ -275,8 +276,11 @@ def _save_decision(
     session: Session, request: DeviceRequest, operator: Operator, decision: Decision
 ) -> DeviceRequest:
     session.execute(
-        update(device)
-        .where(device.c.device_code_hash == request.code_hash, device.c.status == "pending")
+        update(DeviceAuthorization)
+        .where(
+            DeviceAuthorization.device_code_hash == request.code_hash,
+            DeviceAuthorization.status == "pending",
+        )
         .values(
             status=decision.value,
             tenant_id=operator.tenant_id,
@@ -378,15 +382,15 @@ def list_agent_choices(
     session: Session, tenant_id: bytes, *, search: str = "", after: str = "", limit: int = 12
 ) -> AgentChoices:
     """Return a page of active agents whose name contains `search` and sorts after `after`."""
-    query = select(principal.c.principal_id, principal.c.name).where(
-        principal.c.tenant_id == tenant_id,
-        principal.c.kind == PrincipalKind.AGENT.value,
-        principal.c.status == "active",
-        principal.c.name > after,
+    query = select(Client.principal_id, Client.name).where(
+        Client.tenant_id == tenant_id,
+        Client.kind == PrincipalKind.AGENT.value,
+        Client.status == "active",
+        Client.name > after,
     )
     if search:
-        query = query.where(func.lower(principal.c.name).contains(search.lower(), autoescape=True))
-    rows = session.execute(query.order_by(principal.c.name).limit(limit + 1)).all()
+        query = query.where(func.lower(Client.name).contains(search.lower(), autoescape=True))
+    rows = session.execute(query.order_by(Client.name).limit(limit + 1)).all()
     agents = [
         AgentChoice(encode_id(Prefix.AGENT, row.principal_id), row.name) for row in rows[:limit]
     ]
@@ -394,14 +398,14 @@ def list_agent_choices(
 
 
 def _count_logins(session: Session, principal_id: bytes) -> tuple[int, datetime | None]:
-    family = refresh_family.c
+    family = Login
     row = session.execute(
         select(func.count(), func.max(family.refreshed_at))
-        .select_from(refresh_family)
-        .join(credential, credential.c.credential_id == family.family_id)
+        .select_from(Login)
+        .join(Credential, Credential.credential_id == family.family_id)
         .where(
             family.principal_id == principal_id,
-            credential.c.revoked_at.is_(None),
+            Credential.revoked_at.is_(None),
             family.expires_at > database_now(session),
         )
     ).one()

@@ -12,8 +12,10 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Any, Protocol
 
-from sqlalchemy import select, update
+from sqlalchemy import insert, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.grants import load_login_scopes
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -25,14 +27,13 @@ from restante.auth.oauth.refresh_tokens import (
     create_family,
     recover_new_login,
 )
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.accounts import Client
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope
 from restante.permissions.token_scopes import GRANTED, InvalidScope, check_scope_count, split_scopes
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.auth import device_authorization as device
+from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 ANY_AGENT = "restante-agent"
@@ -106,21 +107,22 @@ def start_device_login(
     codes = get_user_codes(session)
     device_code, user_code = new_secret(_PREFIX), codes.make()
     now = database_now(session)
-    session.insert(
-        device,
-        device_code_hash=hash_secret(device_code),
-        user_code_hash=codes.hashed(user_code),
-        client=client,
-        tenant_id=agent and agent.tenant_id,
-        principal_id=agent and agent.principal_id,
-        requested_agent=sanitize_text(agent_name, 190),
-        requested_scopes=scope,
-        host=sanitize_text(host, 190),
-        user_agent=sanitize_text(user_agent, 512),
-        address=address,
-        interval_seconds=INTERVAL_SECONDS,
-        created_at=now,
-        expires_at=now + LIFETIME,
+    session.execute(
+        insert(models.auth.DeviceAuthorization).values(
+            device_code_hash=hash_secret(device_code),
+            user_code_hash=codes.hashed(user_code),
+            client=client,
+            tenant_id=agent and agent.tenant_id,
+            principal_id=agent and agent.principal_id,
+            requested_agent=sanitize_text(agent_name, 190),
+            requested_scopes=scope,
+            host=sanitize_text(host, 190),
+            user_agent=sanitize_text(user_agent, 512),
+            address=address,
+            interval_seconds=INTERVAL_SECONDS,
+            created_at=now,
+            expires_at=now + LIFETIME,
+        )
     )
     return DeviceAuthorization(
         device_code, user_code, int(LIFETIME.total_seconds()), INTERVAL_SECONDS
@@ -142,8 +144,10 @@ def poll_device_login(
 
     The caller must commit in either case, because the time of the poll is recorded.
     """
-    is_this_device = device.c.device_code_hash == hash_secret(device_code)
-    row = session.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
+    is_this_device = models.auth.DeviceAuthorization.device_code_hash == hash_secret(device_code)
+    row = session.execute(
+        select(models.auth.DeviceAuthorization.__table__).where(is_this_device).with_for_update()
+    ).one_or_none()
     now = database_now(session)
     may_be_spent = row.status == "spent" if row else device_code.startswith(_PREFIX)  # Or pruned.
     if may_be_spent and (repeated := recover_new_login(session, derived_tokens, client)):
@@ -161,20 +165,25 @@ def poll_device_login(
     if row.polled_at is not None and now - row.polled_at < wait:
         longer_interval = min(row.interval_seconds + SLOW_DOWN_SECONDS, _MAX_INTERVAL_SECONDS)
         session.execute(
-            update(device)
+            update(models.auth.DeviceAuthorization)
             .where(is_this_device)
             .values(polled_at=now, interval_seconds=longer_interval)
         )
         return DevicePollError.SLOW_DOWN
     if row.status == "pending":
-        session.execute(update(device).where(is_this_device).values(polled_at=now))
+        session.execute(
+            update(models.auth.DeviceAuthorization).where(is_this_device).values(polled_at=now)
+        )
         return DevicePollError.PENDING
-    redeemed = session.execute(
-        update(device).where(is_this_device, device.c.status == "approved").values(status="spent")
+    redeemed = change_rows(
+        session,
+        update(models.auth.DeviceAuthorization)
+        .where(is_this_device, models.auth.DeviceAuthorization.status == "approved")
+        .values(status="spent"),
     )
     scopes = find_remaining_scopes(session, row)
     agent = encode_id(Prefix.AGENT, row.principal_id)
-    if not redeemed.rowcount or not scopes:
+    if not redeemed or not scopes:
         return _refuse_code(session, agent, NO_SCOPES_LEFT, audit)
     login = ApprovedDevice(
         principal_id=row.principal_id,
@@ -205,7 +214,7 @@ def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset
 
 def _find_active_agent(session: Session, client: str) -> Any:
     return session.execute(
-        select(principal.c.principal_id, principal.c.tenant_id).filter_by(
+        select(Client.principal_id, Client.tenant_id).filter_by(
             principal_id=decode_id(Prefix.AGENT, client) or bytes(16),
             kind=PrincipalKind.AGENT.value,
             status="active",

@@ -17,7 +17,8 @@ from typing import Any
 from urllib.parse import unquote
 
 import orjson
-from sqlalchemy import ColumnElement, Update, delete, func, or_, select, update
+from sqlalchemy import ColumnElement, Update, delete, func, insert, or_, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import list_client_logins, revoke_logins
 from restante.accounts.names import check_name
@@ -30,12 +31,11 @@ from restante.egress.addresses import get_network
 from restante.egress.errors import EgressRefused
 from restante.egress.url import parse_url
 from restante.errors import NotFound, ValidationFailed
-from restante.session import Session
+from restante.ids import Prefix, decode_id, encode_id, new_id
+from restante.models.auth import AuthorizationCode, OAuthClient
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.loading import RowLoader
+from restante.storage.loading import RowLoader, change_rows
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tables.auth import authorization_code, oauth_client
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
 
@@ -75,9 +75,11 @@ class LoginClient:
         return any(matches_redirect_uri(uri, registered) for registered in self.redirect_uris)
 
 
-_CLIENTS = RowLoader(LoginClient, oauth_client, is_verified=oauth_client.c.expires_at.is_(None))
-_IS_OPENED = oauth_client.c.network.like("tenant:%")
-_VERIFIED = _CLIENTS.select().where(oauth_client.c.expires_at.is_(None))
+_CLIENTS = RowLoader(
+    LoginClient, OAuthClient.__table__, is_verified=OAuthClient.expires_at.is_(None)
+)
+_IS_OPENED = OAuthClient.network.like("tenant:%")
+_VERIFIED = _CLIENTS.select().where(OAuthClient.expires_at.is_(None))
 
 
 def get_document_host(client_id: str) -> str | None:
@@ -187,7 +189,7 @@ def _evict_excess(session: Session, pool: ColumnElement[bool]) -> None:
     Refusing clients when there are too many would let a flood lock everyone out. Instead, the
     network or tenant with the most loses its oldest ones.
     """
-    row = oauth_client.c
+    row = OAuthClient
     counts = session.execute(
         select(row.network, func.count())
         .where(row.network.is_not(None), pool)
@@ -198,7 +200,7 @@ def _evict_excess(session: Session, pool: ColumnElement[bool]) -> None:
         is_busiest = row.network == counts[0].network
         query = select(row.row_id).where(is_busiest).order_by(row.expires_at).limit(excess)
         oldest = session.scalars(query).all()
-        session.execute(delete(oauth_client).where(is_busiest, row.row_id.in_(oldest)))
+        session.execute(delete(OAuthClient).where(is_busiest, row.row_id.in_(oldest)))
 
 
 def save_document(session: Session, client: LoginClient) -> None:
@@ -206,7 +208,7 @@ def save_document(session: Session, client: LoginClient) -> None:
     values = _serialize(client)
     if client.jwks_uri is not None:
         del values["jwks"]  # Other logins still need the keys that were fetched last.
-    if not session.execute(_update(client.client_id).values(values)).rowcount:
+    if not change_rows(session, _update(client.client_id).values(values)):
         with retry_on_duplicate():
             _insert(session, client)
 
@@ -221,28 +223,31 @@ def keep_client(
 ) -> None:
     """Keep an unverified client for at least `lifetime`. With a `network`, it can be evicted."""
     until = database_now(session) + lifetime
-    statement = _update(client_id).where(oauth_client.c.expires_at <= until)
+    statement = _update(client_id).where(OAuthClient.expires_at <= until)
     session.execute(statement.values(expires_at=until, network=network))
 
 
 def _update(client_id: str) -> Update:
-    return update(oauth_client).filter_by(row_id=get_row_id(client_id))
+    return update(OAuthClient).filter_by(row_id=get_row_id(client_id))
 
 
 def _serialize(client: LoginClient) -> dict[str, Any]:
-    values = {name: value for name, value in asdict(client).items() if name in oauth_client.c}
+    values = {
+        name: value for name, value in asdict(client).items() if name in OAuthClient.__table__.c
+    }
     return values | {"redirect_uris": orjson.dumps(client.redirect_uris).decode()}
 
 
 def _insert(session: Session, client: LoginClient, network: str | None = None) -> None:
     now = database_now(session)
-    session.insert(
-        oauth_client,
-        **_serialize(client),
-        row_id=get_row_id(client.client_id),
-        network=network,
-        created_at=now,
-        expires_at=None if client.is_verified else now + UNUSED_LIFETIME,
+    session.execute(
+        insert(OAuthClient).values(
+            **_serialize(client),
+            row_id=get_row_id(client.client_id),
+            network=network,
+            created_at=now,
+            expires_at=None if client.is_verified else now + UNUSED_LIFETIME,
+        )
     )
 
 
@@ -250,7 +255,7 @@ def find_login_client(session: Session, client_id: str) -> LoginClient | None:
     """Return the client with this id, or None if it is unknown or has expired."""
     if decode_id(Prefix.CLIENT, client_id) is None and get_document_host(client_id) is None:
         return None
-    row = oauth_client.c
+    row = OAuthClient
     is_live = or_(row.expires_at.is_(None), row.expires_at > database_now(session))
     query = _CLIENTS.select().where(row.row_id == get_row_id(client_id), row.client_id == client_id)
     return _CLIENTS.first(session, query.where(is_live))
@@ -258,8 +263,8 @@ def find_login_client(session: Session, client_id: str) -> LoginClient | None:
 
 def find_registered_client_by_name(session: Session, name: str) -> LoginClient | None:
     """Return the oldest verified client with this name, or None."""
-    query = _VERIFIED.where(oauth_client.c.name == check_name(name))
-    return _CLIENTS.first(session, query.order_by(oauth_client.c.row_id).limit(1))
+    query = _VERIFIED.where(OAuthClient.name == check_name(name))
+    return _CLIENTS.first(session, query.order_by(OAuthClient.row_id).limit(1))
 
 
 def list_registered_clients(
@@ -267,9 +272,7 @@ def list_registered_clients(
 ) -> Page[LoginClient]:
     """Return a page of verified clients, oldest first. Raises PageTokenInvalid."""
     list_key = ("oauth_clients",)
-    page = fetch_page(
-        session, _VERIFIED, list_key, by=oauth_client.c.row_id, limit=limit, token=token
-    )
+    page = fetch_page(session, _VERIFIED, list_key, by=OAuthClient.row_id, limit=limit, token=token)
     return page.map(_CLIENTS.build)
 
 
@@ -282,8 +285,8 @@ def delete_registered_client(session: Session, client_id: str, *, audit: AuditCo
     client = find_login_client(session, client_id)
     if client is None or get_document_host(client_id):
         raise NotFound(f"No client has the ID {client_id!r}. Run `restante client list`.")
-    session.execute(delete(oauth_client).where(oauth_client.c.row_id == get_row_id(client_id)))
-    session.execute(delete(authorization_code).where(authorization_code.c.client == client_id))
+    session.execute(delete(OAuthClient).where(OAuthClient.row_id == get_row_id(client_id)))
+    session.execute(delete(AuthorizationCode).where(AuthorizationCode.client == client_id))
     record(session, None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name)
     logins = list_client_logins(session, client_id)
     return len(revoke_logins(session, logins, f"of the deleted client {client_id}", audit=audit))

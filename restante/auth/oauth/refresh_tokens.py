@@ -17,7 +17,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.grants import load_login_scopes
@@ -27,6 +28,9 @@ from restante.audit.entries import Action, AuditContext
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.accounts import Client
+from restante.models.auth import Credential, Login, RefreshToken, SigningKey
 from restante.permissions.scopes import Scope, parse_scope, parse_scopes
 from restante.permissions.token_scopes import (
     GRANTED,
@@ -35,12 +39,9 @@ from restante.permissions.token_scopes import (
     drop_foreign_scopes,
     split_scopes,
 )
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import change_rows
 from restante.storage.prune import BATCH_SIZE
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import refresh_family, refresh_token, signing_key
 from restante.tokens import encode_base64url, hash_secret, new_secret
 
 FAMILY_LIFETIME = timedelta(days=90)
@@ -98,37 +99,40 @@ def create_family(
 ) -> LoginGrant:
     """Create a token family, and return it with its first refresh token, by default a random one."""
     family_id = new_id()
-    session.insert(
-        credential,
-        credential_id=family_id,
-        principal_id=login.principal_id,
-        kind=DEVICE,
-        description=login.description,
-        created_at=now,
+    session.execute(
+        insert(Credential).values(
+            credential_id=family_id,
+            principal_id=login.principal_id,
+            kind=DEVICE,
+            description=login.description,
+            created_at=now,
+        )
     )
-    session.insert(
-        refresh_family,
-        family_id=family_id,
-        principal_id=login.principal_id,
-        tenant_id=login.tenant_id,
-        client=login.client,
-        audience=login.audience.value,
-        scopes=GRANTED if login.follows_grants else " ".join(sorted(map(str, login.scopes))),
-        approved_by=login.approved_by,
-        host=login.host,
-        user_agent=login.user_agent,
-        address=login.address,
-        created_at=now,
-        refreshed_at=now,
-        expires_at=now + FAMILY_LIFETIME,
+    session.execute(
+        insert(Login).values(
+            family_id=family_id,
+            principal_id=login.principal_id,
+            tenant_id=login.tenant_id,
+            client=login.client,
+            audience=login.audience.value,
+            scopes=GRANTED if login.follows_grants else " ".join(sorted(map(str, login.scopes))),
+            approved_by=login.approved_by,
+            host=login.host,
+            user_agent=login.user_agent,
+            address=login.address,
+            created_at=now,
+            refreshed_at=now,
+            expires_at=now + FAMILY_LIFETIME,
+        )
     )
     first_token = first_token or new_secret(_PREFIX)
-    session.insert(
-        refresh_token,
-        token_hash=hash_secret(first_token),
-        family_id=family_id,
-        created_at=now,
-        expires_at=now + FAMILY_LIFETIME,
+    session.execute(
+        insert(RefreshToken).values(
+            token_hash=hash_secret(first_token),
+            family_id=family_id,
+            created_at=now,
+            expires_at=now + FAMILY_LIFETIME,
+        )
     )
     scopes = frozenset(login.scopes)
     return LoginGrant(
@@ -165,19 +169,19 @@ def extend_family(session: Session, family_id: bytes) -> bool:
     family, now = _lock_family_by_id(session, family_id), database_now(session)
     if family is None or _has_ended(family, now):
         return False
-    expiry, used_at = {"expires_at": now + FAMILY_LIFETIME}, refresh_token.c.used_at
-    session.execute(update(refresh_family).filter_by(family_id=family_id).values(expiry))
+    expiry, used_at = {"expires_at": now + FAMILY_LIFETIME}, RefreshToken.used_at
+    session.execute(update(Login).filter_by(family_id=family_id).values(expiry))
     # Used tokens are kept to detect a copy, but must not pile up over many extensions.
     is_recent = used_at.is_(None) | (used_at > family.refreshed_at - FAMILY_LIFETIME)
     session.execute(
-        update(refresh_token).filter_by(family_id=family_id).where(is_recent).values(expiry)
+        update(RefreshToken).filter_by(family_id=family_id).where(is_recent).values(expiry)
     )
     return True
 
 
 def set_lost_at(session: Session, family_id: bytes | None, lost_at: datetime | None) -> None:
     """Report under "Needs attention" that a device has lost its login. None ends the report."""
-    session.execute(update(refresh_family).filter_by(family_id=family_id).values(lost_at=lost_at))
+    session.execute(update(Login).filter_by(family_id=family_id).values(lost_at=lost_at))
 
 
 def _has_ended(family: Any, now: datetime) -> bool:
@@ -224,7 +228,9 @@ def rotate_refresh_token(
     if family is None:
         record_token_denial(session, client, "unknown refresh token", audit=audit)
         return None
-    token = session.execute(select(refresh_token).filter_by(token_hash=presented_hash)).one()
+    token = session.execute(
+        select(RefreshToken.__table__).filter_by(token_hash=presented_hash)
+    ).one()
     now = database_now(session)
     target = encode_id(Prefix.AGENT, family.principal_id)
     if _has_ended(family, now):
@@ -239,7 +245,7 @@ def rotate_refresh_token(
         may_repeat = retry_key or now - token.used_at <= grace
         child = _find_unused(session, children) if may_repeat else None
     if family.client != client or child is None:
-        mark_revoked(session, credential.c.credential_id == family.family_id, now)
+        mark_revoked(session, Credential.credential_id == family.family_id, now)
         set_lost_at(session, family.family_id, now)
         reason = (
             "the refresh token was issued to another client"
@@ -286,13 +292,13 @@ def rotate_refresh_token(
 
 def _lock_family(session: Session, token_hash: bytes) -> Any:
     """Lock the credential of the token's family, which serialises concurrent refreshes."""
-    family_id = session.scalar(select(refresh_token.c.family_id).filter_by(token_hash=token_hash))
+    family_id = session.scalar(select(RefreshToken.family_id).filter_by(token_hash=token_hash))
     return None if family_id is None else _lock_family_by_id(session, family_id)
 
 
 def _lock_family_by_id(session: Session, family_id: bytes) -> Any:
     revoked = session.execute(
-        select(credential.c.revoked_at).filter_by(credential_id=family_id).with_for_update()
+        select(Credential.revoked_at).filter_by(credential_id=family_id).with_for_update()
     ).one_or_none()
     return None if revoked is None else find_family(session, family_id)
 
@@ -300,17 +306,17 @@ def _lock_family_by_id(session: Session, family_id: bytes) -> Any:
 def find_family(session: Session, family_id: bytes) -> Any:
     """Return a family's row with its credential's `revoked_at` and its agent's `status`, or None."""
     query = (
-        select(refresh_family, credential.c.revoked_at, principal.c.status)
-        .join(credential, credential.c.credential_id == refresh_family.c.family_id)
-        .join(principal, principal.c.principal_id == refresh_family.c.principal_id)
-        .where(refresh_family.c.family_id == family_id)
+        select(Login.__table__, Credential.revoked_at, Client.status)
+        .join(Credential, Credential.credential_id == Login.family_id)
+        .join(Client, Client.principal_id == Login.principal_id)
+        .where(Login.family_id == family_id)
     )
     return session.execute(query).one_or_none()
 
 
 def _find_unused(session: Session, candidates: Sequence[str]) -> str | None:
     """Return the candidate that was issued as a refresh token and is still unused, or None."""
-    by_hash, stored = {hash_secret(token): token for token in candidates}, refresh_token.c
+    by_hash, stored = {hash_secret(token): token for token in candidates}, RefreshToken
     query = select(stored.token_hash).where(
         stored.token_hash.in_(by_hash), stored.used_at.is_(None)
     )
@@ -334,25 +340,25 @@ def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) 
 
 
 def _replace_token(session: Session, token: Any, child: str, *, family: Any, now: datetime) -> bool:
-    result = session.execute(
-        update(refresh_token)
+    result = change_rows(
+        session,
+        update(RefreshToken)
         .filter_by(token_hash=token.token_hash, used_at=None)
-        .values(used_at=now, child_hash=hash_secret(child))
+        .values(used_at=now, child_hash=hash_secret(child)),
     )
-    if not result.rowcount:
+    if not result:
         return False
-    session.insert(
-        refresh_token,
-        token_hash=hash_secret(child),
-        family_id=family.family_id,
-        parent_hash=token.token_hash,
-        created_at=now,
-        expires_at=family.expires_at,
+    session.execute(
+        insert(RefreshToken).values(
+            token_hash=hash_secret(child),
+            family_id=family.family_id,
+            parent_hash=token.token_hash,
+            created_at=now,
+            expires_at=family.expires_at,
+        )
     )
     session.execute(
-        update(refresh_family)
-        .filter_by(family_id=family.family_id)
-        .values(refreshed_at=now, lost_at=None)
+        update(Login).filter_by(family_id=family.family_id).values(refreshed_at=now, lost_at=None)
     )
     return True
 
@@ -365,13 +371,13 @@ def prune_families(session: Session) -> int:
     """Delete a batch of families that expired over 90 days ago, and return how many."""
     cutoff = database_now(session) - FAMILY_RETENTION
     expired_ids = session.scalars(
-        select(refresh_family.c.family_id)
-        .where(refresh_family.c.expires_at < cutoff)
-        .order_by(refresh_family.c.expires_at)
+        select(Login.family_id)
+        .where(Login.expires_at < cutoff)
+        .order_by(Login.expires_at)
         .limit(BATCH_SIZE)
     ).all()
     if expired_ids:
-        for table in (signing_key, credential):
+        for table in (SigningKey.__table__, Credential.__table__):
             session.execute(delete(table).where(table.c.credential_id.in_(expired_ids)))
-        session.execute(delete(refresh_family).where(refresh_family.c.family_id.in_(expired_ids)))
+        session.execute(delete(Login).where(Login.family_id.in_(expired_ids)))
     return len(expired_ids)

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import select
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import load_login_scopes
@@ -26,13 +27,11 @@ from restante.auth.authenticator import Authenticator
 from restante.auth.oauth.refresh_tokens import find_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
+from restante.ids import Prefix, encode_id
+from restante.models.auth import Credential, RefreshToken, RevokedToken
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import GRANTED
-from restante.session import Session
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import credential
-from restante.storage.tables.auth import refresh_token, revoked_token
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
 
@@ -82,7 +81,7 @@ def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
 
 
 def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | None:
-    query = select(refresh_token).filter_by(token_hash=hash_secret(token))
+    query = select(RefreshToken.__table__).filter_by(token_hash=hash_secret(token))
     row = session.execute(query).one_or_none()
     family = None if row is None else find_family(session, row.family_id)
     if row is None or family is None:
@@ -157,7 +156,7 @@ def revoke(
     if isinstance(owned, StoredRefreshToken):
         family = owned.family
         if family.revoked_at is None:
-            is_family = credential.c.credential_id == family.family_id
+            is_family = Credential.credential_id == family.family_id
             mark_revoked(session, is_family, database_now(session))
             target = encode_id(Prefix.AGENT, family.principal_id)
             reason = "refresh token and its device login"
@@ -174,7 +173,7 @@ def revoke(
 def _revoke_access_token(session: Session, claims: Claims) -> bool:
     """Revoke one access token, and return False if it was already revoked."""
     existing = session.execute(
-        select(revoked_token.c.token_id).filter_by(
+        select(RevokedToken.token_id).filter_by(
             principal_id=claims.principal_id, token_id=claims.token_id
         )
     )
@@ -182,10 +181,11 @@ def _revoke_access_token(session: Session, claims: Claims) -> bool:
         return False
     expires_at = from_unix_time(claims.expires_at)
     with retry_on_duplicate():
-        session.insert(
-            revoked_token,
-            principal_id=claims.principal_id,
-            token_id=claims.token_id,
-            expires_at=expires_at,
+        session.execute(
+            insert(RevokedToken).values(
+                principal_id=claims.principal_id,
+                token_id=claims.token_id,
+                expires_at=expires_at,
+            )
         )
     return True

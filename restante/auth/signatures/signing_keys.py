@@ -14,22 +14,23 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Select, or_, select, update
+from sqlalchemy import insert, or_, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.signatures import jwk
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
-from restante.session import Session
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.auth import Credential
+from restante.models.database import DatabaseEpoch
+from restante.models.types import AnySelect
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.loading import RowLoader, as_public_id, count_rows
+from restante.storage.loading import RowLoader, as_public_id, change_rows, count_rows
 from restante.storage.lookups import lock_principal
-from restante.storage.tables.accounts import credential
-from restante.storage.tables.auth import signing_key
-from restante.storage.tables.stats import incarnation
 from restante.tokens import new_secret
 
 MAX_PUBLIC_KEYS = 4
@@ -51,7 +52,11 @@ class SigningKey:
     secret: str | None = field(default=None, repr=False)
 
 
-_KEYS = RowLoader(SigningKey, signing_key, key_id=as_public_id(signing_key.c.key_id, Prefix.KEY))
+_KEYS = RowLoader(
+    SigningKey,
+    models.auth.SigningKey.__table__,
+    key_id=as_public_id(models.auth.SigningKey.key_id, Prefix.KEY),
+)
 
 
 class SigningKeys:
@@ -72,10 +77,12 @@ class SigningKeys:
         lock_principal(session, principal_id)
         now = database_now(session)
         current = _select_live(principal_id, now).where(
-            signing_key.c.credential_id == credential_id,
-            signing_key.c.expires_at > now + LIFETIME / 2,
+            models.auth.SigningKey.credential_id == credential_id,
+            models.auth.SigningKey.expires_at > now + LIFETIME / 2,
         )
-        for row in session.execute(current.add_columns(signing_key.c.secret_encrypted)).all():
+        for row in session.execute(
+            current.add_columns(models.auth.SigningKey.secret_encrypted)
+        ).all():
             with suppress(DecryptionFailed):  # The server's secret key was replaced.
                 secret = self._encryptor.decrypt(row.secret_encrypted, row.key_id).decode()
                 return _KEYS.build(row, secret=secret)
@@ -114,8 +121,10 @@ class SigningKeys:
         stored = jwk.canonical_jwk(public_jwk)
         lock_principal(session, principal_id)
         live = _select_live(principal_id, database_now(session))
-        public = live.where(signing_key.c.public_jwk.is_not(None))
-        for own in _KEYS.all(session, public.where(signing_key.c.credential_id == credential_id)):
+        public = live.where(models.auth.SigningKey.public_jwk.is_not(None))
+        for own in _KEYS.all(
+            session, public.where(models.auth.SigningKey.credential_id == credential_id)
+        ):
             if own.public_jwk == stored:
                 return own
         if count_rows(session, public) >= MAX_PUBLIC_KEYS:
@@ -138,10 +147,10 @@ class SigningKeys:
         self, session: Session, principal_id: bytes
     ) -> dict[str, jwk.VerifyingKey]:
         """Return an agent's live keys by id, with shared secrets decrypted."""
-        started_at = session.scalar(select(incarnation.c.started_at))
+        started_at = session.scalar(select(DatabaseEpoch.started_at))
         since, now = nonces_recorded_since(started_at), database_now(session)
         rows = session.execute(
-            _select_live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
+            _select_live(principal_id, now).add_columns(models.auth.SigningKey.secret_encrypted)
         )
         keys = {}
         for row in rows:
@@ -177,18 +186,22 @@ def revoke_key(
     session: Session, principal_id: bytes, *, key_id: bytes, audit: AuditContext = IN_PROCESS
 ) -> datetime:
     """Revoke a key and return when it was first revoked. Raises NotFound if it is not the agent's."""
-    conditions = (signing_key.c.key_id == key_id, signing_key.c.principal_id == principal_id)
-    result = session.execute(
-        update(signing_key)
-        .where(*conditions, signing_key.c.revoked_at.is_(None))
-        .values(revoked_at=database_now(session))
+    conditions = (
+        models.auth.SigningKey.key_id == key_id,
+        models.auth.SigningKey.principal_id == principal_id,
+    )
+    result = change_rows(
+        session,
+        update(models.auth.SigningKey)
+        .where(*conditions, models.auth.SigningKey.revoked_at.is_(None))
+        .values(revoked_at=database_now(session)),
     )
     revoked_at: datetime | None = session.scalar(
-        select(signing_key.c.revoked_at).where(*conditions)
+        select(models.auth.SigningKey.revoked_at).where(*conditions)
     )
     if revoked_at is None:
         raise NotFound
-    if result.rowcount:
+    if result:
         tenant_id = find_client_tenant_id(session, principal_id)
         record(session, tenant_id, audit, Action.SIGNING_KEY_REVOKE, encode_id(Prefix.KEY, key_id))
     return revoked_at
@@ -210,28 +223,31 @@ def _insert_key(
     expires_at = None if lifetime is None else now + lifetime
     tenant_id = find_client_tenant_id(session, principal_id)
     record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key_id)
-    session.insert(
-        signing_key,
-        key_id=raw_id,
-        principal_id=principal_id,
-        credential_id=credential_id,
-        algorithm=algorithm.value,
-        created_at=now,
-        expires_at=expires_at,
-        **material,
+    session.execute(
+        insert(models.auth.SigningKey).values(
+            key_id=raw_id,
+            principal_id=principal_id,
+            credential_id=credential_id,
+            algorithm=algorithm.value,
+            created_at=now,
+            expires_at=expires_at,
+            **material,
+        )
     )
     return SigningKey(key_id, algorithm, now, expires_at)
 
 
-def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:
+def _select_live(principal_id: bytes, now: datetime) -> AnySelect:
     return (
         _KEYS.select()
-        .join(credential, credential.c.credential_id == signing_key.c.credential_id)
+        .join(Credential, Credential.credential_id == models.auth.SigningKey.credential_id)
         .where(
-            signing_key.c.principal_id == principal_id,
-            signing_key.c.revoked_at.is_(None),
-            or_(signing_key.c.expires_at.is_(None), signing_key.c.expires_at > now),
-            credential.c.revoked_at.is_(None),
+            models.auth.SigningKey.principal_id == principal_id,
+            models.auth.SigningKey.revoked_at.is_(None),
+            or_(
+                models.auth.SigningKey.expires_at.is_(None), models.auth.SigningKey.expires_at > now
+            ),
+            Credential.revoked_at.is_(None),
         )
-        .order_by(signing_key.c.created_at, signing_key.c.key_id)
+        .order_by(models.auth.SigningKey.created_at, models.auth.SigningKey.key_id)
     )

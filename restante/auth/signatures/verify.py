@@ -12,16 +12,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
 
 from restante.auth.signatures import base as signature_base
 from restante.auth.signatures import errors
 from restante.auth.signatures.jwk import VerifyingKey
-from restante.session import Session
+from restante.ids import Prefix, decode_id
+from restante.models.auth import SignatureNonce
 from restante.storage.clock import from_unix_time
 from restante.storage.group_commit import GroupCommitter
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.statements import BulkInsert
-from restante.storage.tables.auth import signature_nonce
 from restante.tokens import hash_secret
 
 DIGEST_ALGORITHMS = {"sha-256": hashlib.sha256, "sha-512": hashlib.sha512}
@@ -226,4 +226,4 @@ def store_nonces(session: Session, signatures: Sequence[SignatureParameters]) ->
     return [None] * len(rows)
 
 
-_INSERT_NONCE = BulkInsert(signature_nonce, "key_id", "nonce_hash", "expires_at")
+_INSERT_NONCE = BulkInsert(SignatureNonce, "key_id", "nonce_hash", "expires_at")

@@ -11,7 +11,10 @@ from contextlib import contextmanager
 from dataclasses import replace
 from datetime import timedelta
 
+from sqlalchemy.orm import Session
+
 from restante.errors import RestanteError, ValidationFailed
+from restante.ids import Prefix, encode_id
 from restante.inbox import asks, transitions
 from restante.inbox.envelope import EventOptions
 from restante.inbox.leasing import fence
@@ -20,12 +23,10 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch, write_batches
 from restante.lifecycle import State, check_fence
+from restante.models.types import not_null
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.types import not_null
 
 DEFAULT_EXPIRY = timedelta(days=7)
 

@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.errors import CursorGone
@@ -27,14 +28,13 @@ from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.inbox.transitions import Change, NewLease, change_states
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
+from restante.models.inbox import EventContent
 from restante.notifications.notify import notify
 from restante.permissions.principal import AnsweredByPeople, Principal, Project
-from restante.session import Session
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.rendering import as_range
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import event_content
 from restante.storage.transaction import retry_count, retry_on_duplicate
 
 PROBE_CANDIDATES = 100
@@ -400,13 +400,13 @@ class _FirstContent(NamedTuple):
 
 def _compile_content(row_type: Any) -> CompiledStatement[claim_ids.ClaimedContent]:
     return CompiledStatement(
-        select(*event_content.c[row_type._fields]).where(*_IS_LISTED), row_type
+        select(*EventContent.__table__.c[row_type._fields]).where(*_IS_LISTED), row_type
     )
 
 
-_IS_LISTED = is_listed(event_content)
+_IS_LISTED = is_listed(EventContent.__table__)
 _CONTENT, _FIRST_CONTENT = map(_compile_content, (claim_ids.ClaimedContent, _FirstContent))
 _SAVED_BYTES = stored_size(*claim_ids.SAVED_COLUMNS) - ITEM_OVERHEAD_BYTES
 _SAVED_SIZES = CompiledStatement(
-    select(event_content.c.sequence_number, _SAVED_BYTES).where(*_IS_LISTED)
+    select(EventContent.sequence_number, _SAVED_BYTES).where(*_IS_LISTED)
 )

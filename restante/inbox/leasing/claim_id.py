@@ -18,26 +18,27 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, LargeBinary, Select, bindparam, cast, delete, select
+from sqlalchemy import ColumnElement, LargeBinary, bindparam, cast, delete, select
+from sqlalchemy.orm import Session
 
+from restante.ids import new_id
 from restante.inbox import indexes
 from restante.inbox.envelope import serialize_event, timestamp_json
 from restante.inbox.page_size import fit_page, stored_size
 from restante.lifecycle import LockedEvent, State
+from restante.models.inbox import ClaimRecord, EventContent, InboxEvent, LeaseEntry
+from restante.models.types import AnySelect
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, claim_record, event_content, lease_entry
 
 _GENERATED_PREFIX = "clm_"
 _GENERATED_PATTERN = re.compile(_GENERATED_PREFIX + "[0-9a-f]{40}")
 _CHECKSUM_LENGTH = 8
 
-SAVED_COLUMNS = event_content.c["progress", "question", "answer"]
+SAVED_COLUMNS = (EventContent.progress, EventContent.question, EventContent.answer)
 """The content that earlier claims have left for the next."""
 
 
@@ -91,7 +92,7 @@ def claimed_by(consumer: str) -> ColumnElement[bool]:
 
     It compares bytes, because MySQL ignores trailing spaces when it compares text.
     """
-    return cast(agent_inbox.c.consumer, LargeBinary) == consumer.encode()
+    return cast(InboxEvent.consumer, LargeBinary) == consumer.encode()
 
 
 ClaimKey = tuple[bytes, bytes]
@@ -114,7 +115,7 @@ def record_claim_ids(session: Session, keys: Sequence[ClaimKey], now: datetime) 
 def delete_claim_id(session: Session, key: ClaimKey) -> None:
     """Delete the record of a claim that got no events."""
     recipient_id, ref = key
-    statement = delete(claim_record).filter_by(recipient_id=recipient_id, claim_ref=ref)
+    statement = delete(ClaimRecord).filter_by(recipient_id=recipient_id, claim_ref=ref)
     session.execute(statement)
 
 
@@ -131,7 +132,7 @@ def load_live_events(
     The claim itself was limited to one page, so the list needs no limit of its own.
     """
     live = _select_live(recipient_id, projects, now)
-    return _load(session, live.where(agent_inbox.c.claim_ref == claim_ref), now)
+    return _load(session, live.where(InboxEvent.claim_ref == claim_ref), now)
 
 
 def list_live_claims(
@@ -159,11 +160,11 @@ def list_live_claims(
     if consumer is not None:
         live = live.where(claimed_by(consumer))
     list_key = ("claims", agent.public_id, consumer or "")
-    rank, number = agent_inbox.c.rank, agent_inbox.c.sequence_number
+    rank, number = InboxEvent.rank, InboxEvent.sequence_number
     if (after := pagination.decode(session, list_key, token)) is not None:
         live = live.where((rank > after[0]) | ((rank == after[0]) & (number > after[1])))
-    size = stored_size(event_content.c.envelope, *SAVED_COLUMNS)
-    sizes = live.with_only_columns(rank, number, agent_inbox.c.payload_bytes, size)
+    size = stored_size(EventContent.envelope, *SAVED_COLUMNS)
+    sizes = live.with_only_columns(rank, number, InboxEvent.payload_bytes, size)
     rows = session.execute(sizes.limit(limit + 1)).all()
     fitting = fit_page(rows[:limit], lambda row: row.payload_bytes + row.size)
     page, next_token = pagination.paginate(
@@ -173,26 +174,26 @@ def list_live_claims(
     return pagination.Page(_load(session, live.where(number.in_(numbers)), now), next_token)
 
 
-def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:
+def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> AnySelect:
     return (
         indexes.select_events(
-            lease_entry,
-            agent_inbox,
-            event_content.c.envelope,
-            event_content.c.payload,
+            LeaseEntry.__table__,
+            InboxEvent.__table__,
+            EventContent.envelope,
+            EventContent.payload,
             *SAVED_COLUMNS,
         )
-        .join(event_content, indexes.is_event_of(event_content))
+        .join(EventContent, indexes.is_event_of(EventContent.__table__))
         .where(
-            lease_entry.c.recipient_id == recipient_id,
-            lease_entry.c.due_at > now,
-            lease_entry.c.project_id.in_([p.id for p in projects]),
+            LeaseEntry.recipient_id == recipient_id,
+            LeaseEntry.due_at > now,
+            LeaseEntry.project_id.in_([p.id for p in projects]),
         )
-        .order_by(agent_inbox.c.rank, agent_inbox.c.sequence_number)  # This is the claim order.
+        .order_by(InboxEvent.rank, InboxEvent.sequence_number)  # This is the claim order.
     )
 
 
-def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes]:
+def _load(session: Session, statement: AnySelect, now: datetime) -> list[bytes]:
     return [serialize_held_event(row, now) for row in session.execute(statement)]
 
 
@@ -244,12 +245,12 @@ def _lease_fields(
 
 
 _WHERE_KEY = (
-    claim_record.c.recipient_id == bindparam("recipient"),
-    claim_record.c.claim_ref == bindparam("ref"),
+    ClaimRecord.recipient_id == bindparam("recipient"),
+    ClaimRecord.claim_ref == bindparam("ref"),
 )
 _FIND = CompiledStatement(
-    select(claim_record.c.recipient_id, claim_record.c.claim_ref).where(*_WHERE_KEY)
+    select(ClaimRecord.recipient_id, ClaimRecord.claim_ref).where(*_WHERE_KEY)
 )
-_INSERT = BulkInsert(claim_record, "recipient_id", "claim_ref", "created_at")
+_INSERT = BulkInsert(ClaimRecord, "recipient_id", "claim_ref", "created_at")
 _ANSWER_TEMPLATE = b',"answer":{%b,"question":%b,"redriven":%b}'
 _LEASE_TEMPLATE = b',"claim_generation":%d,"fence":%b,"claim_expires_at":%b,"lease_remaining_ms":%d'

@@ -13,15 +13,16 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
-from sqlalchemy import Select, bindparam, select
+from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
 from restante.inbox import indexes, locks
 from restante.inbox.rows import IS_LISTED, select_by_pk
 from restante.lifecycle import LockedEvent, State
+from restante.models.inbox import InboxEvent, QueueEntry
+from restante.models.types import AnySelect
 from restante.permissions.principal import Project
-from restante.session import Session
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 SPARE_CANDIDATES = 16
 """Candidates offered beyond the limit, so that skipping other claims' rows costs no round trip."""
@@ -99,18 +100,18 @@ def _lock_across_projects(
     return locked
 
 
-def select_claimable(*columns: Any) -> Select[Any]:
+def select_claimable(*columns: Any) -> AnySelect:
     """Select columns of the claimable events of `recipient` in `project`, in claim order."""
-    return _in_claim_order(indexes.select_events(queue_entry, *columns))
+    return _in_claim_order(indexes.select_events(QueueEntry.__table__, *columns))
 
 
-def _in_claim_order(query: Select[Any]) -> Select[Any]:
+def _in_claim_order(query: AnySelect) -> AnySelect:
     return (
-        query.with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+        query.with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
         .where(
-            queue_entry.c.recipient_id == bindparam("recipient"),
-            queue_entry.c.project_id == bindparam("project"),
-            queue_entry.c.state == State.CLAIMABLE.value,
+            QueueEntry.recipient_id == bindparam("recipient"),
+            QueueEntry.project_id == bindparam("project"),
+            QueueEntry.state == State.CLAIMABLE.value,
         )
         .order_by(_RANK, _NUMBER)
     )
@@ -151,7 +152,7 @@ def _project_queue(
         yield from page
 
 
-_RANK, _NUMBER = queue_entry.c.rank, queue_entry.c.sequence_number
+_RANK, _NUMBER = QueueEntry.rank, QueueEntry.sequence_number
 _PEEK = CompiledStatement(
     _in_claim_order(select(_RANK, _NUMBER))
     .where(
@@ -178,7 +179,7 @@ _COLUMNS = locks.columns_of(_ROW)
 _LOCK_RANGE = CompiledStatement(
     # The event's row is the source of truth, so check its state as well as the entry's.
     select_claimable(*_COLUMNS)
-    .where(agent_inbox.c.state == State.CLAIMABLE.value)
+    .where(InboxEvent.state == State.CLAIMABLE.value)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
     _ROW,
@@ -188,9 +189,9 @@ _LOCK_LISTED = CompiledStatement(
     .where(
         *IS_LISTED,
         # MySQL and MariaDB unlock a row that fails this condition.
-        agent_inbox.c.state == State.CLAIMABLE.value,
+        InboxEvent.state == State.CLAIMABLE.value,
     )
-    .order_by(agent_inbox.c.sequence_number)
+    .order_by(InboxEvent.sequence_number)
     .limit(bindparam("max_rows"))
     .with_for_update(skip_locked=True),
     _ROW,

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from sqlalchemy import bindparam
+from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox import indexes, locks, transitions
@@ -18,10 +19,9 @@ from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.stats import iter_ranks
 from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import TRANSITIONS, Trigger
+from restante.models.inbox import InboxEvent, QueueEntry
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 MAX_EVENTS = 1_000
 
@@ -81,16 +81,16 @@ def _find_candidates(
 
 
 _PENDING_ROWS = (
-    indexes.select_events(queue_entry, *locks.LOCATION_COLUMNS)
+    indexes.select_events(QueueEntry.__table__, *locks.LOCATION_COLUMNS)
     .where(
-        queue_entry.c.recipient_id == bindparam("recipient"),
-        queue_entry.c.project_id == bindparam("project"),
-        queue_entry.c.state == bindparam("state_is"),
-        queue_entry.c.rank == bindparam("rank_is"),
-        queue_entry.c.sequence_number <= bindparam("through"),
-        agent_inbox.c.first_claimed_at.is_(None),
-        agent_inbox.c.claim_only.is_(False),
+        QueueEntry.recipient_id == bindparam("recipient"),
+        QueueEntry.project_id == bindparam("project"),
+        QueueEntry.state == bindparam("state_is"),
+        QueueEntry.rank == bindparam("rank_is"),
+        QueueEntry.sequence_number <= bindparam("through"),
+        InboxEvent.first_claimed_at.is_(None),
+        InboxEvent.claim_only.is_(False),
     )
-    .order_by(queue_entry.c.sequence_number)
+    .order_by(QueueEntry.sequence_number)
     .limit(MAX_EVENTS + 1)
 )

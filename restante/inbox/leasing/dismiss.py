@@ -6,14 +6,14 @@ from typing import Any
 
 import orjson
 from sqlalchemy import bindparam
+from sqlalchemy.orm import Session
 
 from restante.inbox import indexes, locks, reports, rows
 from restante.inbox.leasing.commit import complete_unclaimed
 from restante.lifecycle import State
+from restante.models.inbox import EventContent, QueueEntry
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.tables.inbox import event_content, queue_entry
 
 SEARCH_LIMITS = (10, 1_000)
 """No index leads from an event to its report, so this many of the newest events are searched."""
@@ -50,15 +50,15 @@ def _is_report(session: Session, row: Any, event_id: str, status: str) -> bool:
 
 _NEWEST = (
     rows.join_content(
-        indexes.select_events(queue_entry, *locks.LOCATION_COLUMNS, event_content.c.envelope)
+        indexes.select_events(QueueEntry.__table__, *locks.LOCATION_COLUMNS, EventContent.envelope)
     )
-    .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+    .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
-        queue_entry.c.recipient_id == bindparam("recipient"),
-        queue_entry.c.project_id == bindparam("project"),
-        queue_entry.c.state == State.CLAIMABLE.value,
-        queue_entry.c.rank == 0,
+        QueueEntry.recipient_id == bindparam("recipient"),
+        QueueEntry.project_id == bindparam("project"),
+        QueueEntry.state == State.CLAIMABLE.value,
+        QueueEntry.rank == 0,
     )
-    .order_by(queue_entry.c.sequence_number.desc())
+    .order_by(QueueEntry.sequence_number.desc())
     .limit(bindparam("max_rows"))
 )

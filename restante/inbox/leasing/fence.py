@@ -12,17 +12,17 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from sqlalchemy import bindparam, case, exists, or_
+from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import locks, ordering, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import ClaimEnd, LockedEvent, State
+from restante.models.inbox import EventContent, InboxEvent, InboxOutage
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import clock_offset, database_now
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox_outage
 from restante.storage.transaction import retry_count
 
 
@@ -80,15 +80,15 @@ def _own(events: Iterable[Any], callers: Mapping[bytes, Principal]) -> list[Any]
 def _compile_lock(row_type: type[LockedEvent], **replaced: Any) -> CompiledStatement[Any]:
     columns = locks.columns_of(row_type, **replaced)
     query = rows.join_content(rows.select_by_event_id(*columns)).where(
-        agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
-        agent_inbox.c.recipient_id.in_(_RECIPIENTS),
+        InboxEvent.event_id.in_(bindparam("events", expanding=True)),
+        InboxEvent.recipient_id.in_(_RECIPIENTS),
     )
     return CompiledStatement(query.with_for_update(nowait=True), row_type)
 
 
-_RECIPIENTS = bindparam("recipients", expanding=True, type_=agent_inbox.c.recipient_id.type)
+_RECIPIENTS = bindparam("recipients", expanding=True, type_=InboxEvent.recipient_id.type)
 # This is evaluated once, and takes no lock.
-_HAS_OUTAGE = exists().where(inbox_outage.c.recipient_id.in_(_RECIPIENTS))
+_HAS_OUTAGE = exists().where(InboxOutage.recipient_id.in_(_RECIPIENTS))
 _LOCK = _compile_lock(locks.narrow_row(*LockedEvent._fields, "has_outage"), has_outage=_HAS_OUTAGE)
 _USUAL = {
     "state": State.CLAIMED.value,
@@ -98,7 +98,9 @@ _USUAL = {
     "has_task": False,
 }
 """The values of most acknowledged events. If an event differs, `_LOCK` reads the rows again."""
-_IS_UNUSUAL = or_(_HAS_OUTAGE, *(agent_inbox.c[name] != value for name, value in _USUAL.items()))
+_IS_UNUSUAL = or_(
+    _HAS_OUTAGE, *(InboxEvent.__table__.c[name] != value for name, value in _USUAL.items())
+)
 _LOCK_FOR_ACKS = _compile_lock(
     locks.narrow_row(
         "key_hash",
@@ -111,5 +113,5 @@ _LOCK_FOR_ACKS = _compile_lock(
     ),
     is_unusual=case((_IS_UNUSUAL, 1)),  # The driver parses NULL faster than 0.
     # Only a delivery report needs the envelope.
-    envelope=case((event_content.c.options.is_not(None), event_content.c.envelope)),
+    envelope=case((EventContent.options.is_not(None), EventContent.envelope)),
 )

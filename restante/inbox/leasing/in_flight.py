@@ -6,10 +6,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from sqlalchemy.orm import Session
+
 from restante.cache import LRUCache
 from restante.context import context
 from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
-from restante.session import Session
 
 ESTIMATE_TTL_SECONDS = 1.0
 SAFETY_FACTOR = 8

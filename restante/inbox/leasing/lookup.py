@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from sqlalchemy.orm import Session
+
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.leasing.claim_id import serialize_held_event
 from restante.inbox.leasing.fence import find_own_event
 from restante.lifecycle import check_fence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
 
 

@@ -9,14 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from sqlalchemy.orm import Session
+
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.ids import Prefix, encode_id
 from restante.inbox import locks, transitions
 from restante.lifecycle import Trigger, check_fence
 from restante.permissions.roles import Permission
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 
 MAX_LEASES = 200
 """The most leases that a caller should release in one transaction."""

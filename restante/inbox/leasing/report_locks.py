@@ -12,15 +12,15 @@ from collections.abc import Collection, Iterable, Sequence
 
 import orjson
 from sqlalchemy import bindparam
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, decode_id
 from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import LockedEvent, State, Status
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
+from restante.models.inbox import EventContent, InboxEvent
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.transaction import may_wait, retry_count
 
 
@@ -79,11 +79,11 @@ def find_report_inbox(envelope: bytes, options: bytes | None) -> bytes | None:
 
 
 _WITH_OPTIONS = CompiledStatement(
-    join_content(select_by_event_id(event_content.c.envelope, event_content.c.options))
+    join_content(select_by_event_id(EventContent.envelope, EventContent.options))
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .where(
-        agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
-        agent_inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-        event_content.c.options.is_not(None),
+        InboxEvent.event_id.in_(bindparam("events", expanding=True)),
+        InboxEvent.recipient_id.in_(bindparam("recipients", expanding=True)),
+        EventContent.options.is_not(None),
     )
 )

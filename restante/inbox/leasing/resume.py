@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.inbox import failures, indexes, lapses, locks, ordering, reports, rows, transitions
@@ -25,11 +26,10 @@ from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.transitions import Change, NewLease
 from restante.lifecycle import ATTEMPTS_EXHAUSTED, LockedEvent, State, Trigger, has_passed
+from restante.models.inbox import EventCopy, InboxEvent, LeaseEntry
+from restante.models.types import not_null
 from restante.permissions.principal import AnsweredByPeople, Principal
-from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.tables.inbox import agent_inbox, event_copy, lease_entry
-from restante.storage.types import not_null
 
 _INTERRUPTED = failures.Failure(
     "interrupted",
@@ -105,8 +105,8 @@ def report_overdue_quarantines(session: Session) -> None:
 
 def _lock_claim(session: Session, claim: Claim) -> LockedEvents:
     """Lock the events that a claim holds or has let lapse, in the request's projects."""
-    leased = indexes.select_events(lease_entry, agent_inbox.c.event_id).where(
-        lease_entry.c.recipient_id == claim.agent.id, agent_inbox.c.claim_ref == claim.id.ref
+    leased = indexes.select_events(LeaseEntry.__table__, InboxEvent.event_id).where(
+        LeaseEntry.recipient_id == claim.agent.id, InboxEvent.claim_ref == claim.id.ref
     )
     # In this order, a lease that a timer ends meanwhile is found among the lapses.
     event_ids = set(session.scalars(leased))
@@ -240,7 +240,7 @@ def _add_lease(change: Change, claim: Claim, lapse: Lapse, now: datetime) -> Cha
 def _withdraw_reports(session: Session, lapse: Lapse) -> None:
     """Cancel the report of the quarantine that a lapse caused, unless its sender has claimed it."""
     reports.write_follow_ups(session)
-    copies = session.scalars(select(event_copy.c.event_id).filter_by(original_id=lapse.event_id))
+    copies = session.scalars(select(EventCopy.event_id).filter_by(original_id=lapse.event_id))
     report_ids = [
         copy.event_id
         for copy in rows.iter_envelopes(session, copies.all())

@@ -12,10 +12,12 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, Required, TypedDict
 
 from sqlalchemy import bindparam, update
+from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
+from restante.ids import Prefix, encode_id
 from restante.inbox import indexes, lapses, ordering, outages, rows, timeline, timers, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
@@ -29,16 +31,14 @@ from restante.inbox.runs import EventRun, RunReport, save_runs
 from restante.inbox.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
+from restante.models.inbox import EventContent, InboxEvent, LeaseEntry
+from restante.models.types import not_null
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.group_commit import Postponed, RunSeparately
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry
 from restante.storage.transaction import RetryTransaction, may_wait, retry_count
-from restante.storage.types import not_null
 
 
 # A frozen dataclass takes three times as long to create, and a request can have 1,000 acks.
@@ -413,10 +413,10 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     projects = [p.id for p in agent.require_any(ScopeAction.CLAIM)]
     held = session.execute(
         indexes.select_events(
-            lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
+            LeaseEntry.__table__, InboxEvent.event_id, InboxEvent.claim_generation
         ).where(
-            lease_entry.c.recipient_id == agent.id,
-            lease_entry.c.project_id.in_(projects),
+            LeaseEntry.recipient_id == agent.id,
+            LeaseEntry.project_id.in_(projects),
             claimed_by(consumer),
         )
     )
@@ -432,7 +432,7 @@ _RENEW = CompiledStatement(
     .values(claim_expires_at=bindparam("lease_end"), due_at=bindparam("lease_end"))
 )
 _SAVE_PROGRESS = CompiledStatement(
-    update(event_content)
-    .where(*rows.is_listed(event_content))
+    update(EventContent)
+    .where(*rows.is_listed(EventContent.__table__))
     .values(progress=bindparam("progress"))
 )

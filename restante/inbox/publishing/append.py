@@ -13,15 +13,15 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
 
 from restante.inbox import indexes, ordering
 from restante.inbox.envelope import read_type_and_sender
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
+from restante.models.inbox import EventContent, EventCopy, Inbox, InboxEvent
 from restante.notifications.notify import NO_PROJECT, notify
-from restante.session import Session
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content, event_copy, inbox
 from restante.storage.transaction import InboxLocked, holds_turn, may_wait
 
 
@@ -194,28 +194,28 @@ def _advance_heads(
 _REQUIRED = [name for name in _EventRow._fields if name not in _EventRow._field_defaults]
 _get_required = itemgetter(slice(len(_REQUIRED)))
 _get_optional = itemgetter(slice(len(_REQUIRED), None))
-_INSERT_REQUIRED = BulkInsert(agent_inbox, *_REQUIRED)
-_INSERT_ALL_COLUMNS = BulkInsert(agent_inbox, *_EventRow._fields)
+_INSERT_REQUIRED = BulkInsert(InboxEvent, *_REQUIRED)
+_INSERT_ALL_COLUMNS = BulkInsert(InboxEvent, *_EventRow._fields)
 _INSERT_CONTENT = BulkInsert(
-    event_content, "recipient_id", "sequence_number", "envelope", "options", "payload"
+    EventContent, "recipient_id", "sequence_number", "envelope", "options", "payload"
 )
-_INSERT_COPIES = BulkInsert(event_copy, "event_id", "original_id")
+_INSERT_COPIES = BulkInsert(EventCopy, "event_id", "original_id")
 _ADVANCE = CompiledStatement(
-    update(inbox)
+    update(Inbox)
     .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
-    .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
     .values(
-        head=inbox.c.head + bindparam("step"),
-        unsettled_bound=inbox.c.unsettled_bound + bindparam("step"),
+        head=Inbox.head + bindparam("step"),
+        unsettled_bound=Inbox.unsettled_bound + bindparam("step"),
         changed_at=bindparam("now"),
     )
 )
 _SELECT_INBOXES = (
-    select(*(inbox.c[name] for name in LockedInboxRow._fields))
+    select(*(Inbox.__table__.c[name] for name in LockedInboxRow._fields))
     # Under an application's REPEATABLE READ, a scan of a small table would lock every inbox.
-    .with_hint(inbox, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .order_by(inbox.c.recipient_id)
+    .with_hint(Inbox, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .order_by(Inbox.recipient_id)
 )
 _LOCK = CompiledStatement(_SELECT_INBOXES.with_for_update(), LockedInboxRow)
 _LOCK_NOWAIT = CompiledStatement(_SELECT_INBOXES.with_for_update(nowait=True), LockedInboxRow)

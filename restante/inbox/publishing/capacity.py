@@ -32,6 +32,7 @@ from sqlalchemy import (
     ColumnElement,
     Executable,
     Select,
+    SQLColumnExpression,
     bindparam,
     case,
     func,
@@ -39,20 +40,20 @@ from sqlalchemy import (
     select,
     update,
 )
+from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import InboxFull
+from restante.ids import Prefix, encode_id
 from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.append import LockedInboxRow
 from restante.inbox.publishing.prepare import EventBatch
 from restante.lifecycle import PENDING_STATES
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.session import FastSession
+from restante.models.accounts import Client, Project
+from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent
+from restante.models.stats import ALL_PROJECTS_ID
+from restante.storage.delivery_session import DeliverySession
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.accounts import principal, project
-from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event
-from restante.storage.tables.stats import ALL_PROJECTS_ID
 
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
@@ -89,7 +90,7 @@ class TenantTotalsRow(NamedTuple):
 
 def select_inbox_limit(server_limit: int) -> ColumnElement[int]:
     """Return `recipients.get_inbox_limit` as an SQL expression for a row of `principal`."""
-    own_limit = principal.c.max_pending
+    own_limit = Client.max_pending
     return case((own_limit < server_limit, own_limit), else_=server_limit)
 
 
@@ -194,7 +195,7 @@ class Capacity:
         return count + added <= limit
 
     def _lower_inbox_bounds(self, backlog: Backlog, pending: int) -> None:
-        if not isinstance(self._session, FastSession):
+        if not isinstance(self._session, DeliverySession):
             return  # An application's session may have counted in an old snapshot.
         claimed, elsewhere = _query(self._session, _CLAIMED_AND_ELSEWHERE, backlog, IN_FLIGHT_CAP)
         if elsewhere < IN_FLIGHT_CAP:
@@ -226,17 +227,17 @@ class Capacity:
 
 def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
     """Raise the pending bounds of locked inboxes for events that become pending again."""
-    _add(session, inbox.c.unsettled_bound, counts)
+    _add(session, Inbox.unsettled_bound, counts)
 
 
 def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     """Add new scheduled events to the totals of locked inboxes."""
-    _add(session, inbox.c.scheduled_total, counts)
+    _add(session, Inbox.scheduled_total, counts)
 
 
-def _add(session: Session, counter: ColumnElement[int], counts: Mapping[bytes, int]) -> None:
+def _add(session: Session, counter: SQLColumnExpression[int], counts: Mapping[bytes, int]) -> None:
     session.execute(
-        update(inbox).where(_IS_INBOX).values({counter: counter + bindparam("added")}),
+        update(Inbox).where(_IS_INBOX).values({counter: counter + bindparam("added")}),
         [{"owner": owner_id, "added": added} for owner_id, added in sorted(counts.items())],
     )
 
@@ -270,22 +271,22 @@ _INBOX_FULL_MESSAGES = {
 }
 
 _PENDING_ROWS = select_in_states(*PENDING_STATES)
-_CLAIMED_ROWS = select(lease_entry.c.sequence_number).join_from(
-    inbox, lease_entry, lease_entry.c.recipient_id == inbox.c.recipient_id
+_CLAIMED_ROWS = select(LeaseEntry.sequence_number).join_from(
+    Inbox, LeaseEntry, LeaseEntry.recipient_id == Inbox.recipient_id
 )
 _SCHEDULED_ROWS = (
     select(literal(1).label("one"))
-    .select_from(inbox)
-    .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
-    .where(scheduled_event.c.due_at.is_not(None))
+    .select_from(Inbox)
+    .join(ScheduledEvent, ScheduledEvent.recipient_id == Inbox.recipient_id)
+    .where(ScheduledEvent.due_at.is_not(None))
 )
-_IS_INBOX = inbox.c.recipient_id == bindparam("owner")
-_IS_TENANT = inbox.c.tenant_id == bindparam("owner")
-_IS_PROJECT = project.c.project_id == bindparam("project")
+_IS_INBOX = Inbox.recipient_id == bindparam("owner")
+_IS_TENANT = Inbox.tenant_id == bindparam("owner")
+_IS_PROJECT = Project.project_id == bindparam("project")
 _COUNTS = {
     BacklogKind.PENDING: _capped_count(_PENDING_ROWS.where(_IS_INBOX, _IS_PROJECT)),
     BacklogKind.SCHEDULED: _capped_count(
-        _SCHEDULED_ROWS.where(_IS_INBOX, scheduled_event.c.project_id == bindparam("project"))
+        _SCHEDULED_ROWS.where(_IS_INBOX, ScheduledEvent.project_id == bindparam("project"))
     ),
     BacklogKind.TENANT_PENDING: _capped_count(_PENDING_ROWS.where(_IS_TENANT)),
     BacklogKind.TENANT_SCHEDULED: _capped_count(_SCHEDULED_ROWS.where(_IS_TENANT)),
@@ -299,6 +300,6 @@ _TENANT_PENDING_AND_CLAIMED = select(
     _COUNTS[BacklogKind.TENANT_PENDING].scalar_subquery(),
     _capped_count(_CLAIMED_ROWS.where(_IS_TENANT)).scalar_subquery(),
 )
-_TOTALS = [func.sum(inbox.c[name]).label(name) for name in TenantTotalsRow._fields]
+_TOTALS = [func.sum(Inbox.__table__.c[name]).label(name) for name in TenantTotalsRow._fields]
 _TENANT_TOTALS = CompiledStatement(select(*_TOTALS).where(_IS_TENANT), TenantTotalsRow)
-_SET_BOUND = update(inbox).where(_IS_INBOX).values(unsettled_bound=bindparam("bound"))
+_SET_BOUND = update(Inbox).where(_IS_INBOX).values(unsettled_bound=bindparam("bound"))

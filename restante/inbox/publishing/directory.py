@@ -14,19 +14,19 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus
 from restante.accounts.projects import map_receiving_scopes
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
+from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.reachability import get_presences
+from restante.models.accounts import Client, GrantedScope
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
 from restante.storage import pagination
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.pagination import Page
-from restante.storage.tables.accounts import granted_scope, principal
 
 BATCH_SIZE = 100
 """The number of agents that one query examines."""
@@ -82,14 +82,12 @@ def _scan(
 ) -> Iterator[tuple[bytes, DirectoryEntry | None]]:
     """Yield the id of each agent after `position`, with its entry if the query selects it."""
     slugs = [project.slug for project in producer.allowed_projects(ScopeAction.PUBLISH)]
-    agents = _AGENTS.where(principal.c.tenant_id == producer.tenant_id)
+    agents = _AGENTS.where(Client.tenant_id == producer.tenant_id)
     after = None
     if position is not None:
-        after = session.scalar(
-            select(principal.c.name).filter_by(principal_id=bytes.fromhex(position))
-        )
+        after = session.scalar(select(Client.name).filter_by(principal_id=bytes.fromhex(position)))
     while True:
-        batch = agents if after is None else agents.where(principal.c.name > after)
+        batch = agents if after is None else agents.where(Client.name > after)
         rows = session.execute(batch).all()
         granted = _load_granted_slugs(session, [row.principal_id for row in rows], slugs)
         for row in rows:
@@ -115,7 +113,7 @@ def _load_granted_slugs(
     # With the scopes in the query, the database could start from every tenant's grants.
     slug_by_scope = map_receiving_scopes(slugs)
     for agent_id, scope in session.execute(
-        select(granted_scope).where(granted_scope.c.principal_id.in_(agent_ids))
+        select(GrantedScope.__table__).where(GrantedScope.principal_id.in_(agent_ids))
     ):
         if scope in slug_by_scope:
             granted[agent_id].add(slug_by_scope[scope])
@@ -134,14 +132,14 @@ def _build_entry(row: Any, projects: list[str]) -> DirectoryEntry:
 
 _AGENTS = (
     select(
-        principal.c.principal_id,
-        principal.c.name,
-        principal.c.status,
-        principal.c.description,
-        principal.c.capabilities,
+        Client.principal_id,
+        Client.name,
+        Client.status,
+        Client.description,
+        Client.capabilities,
     )
-    .with_hint(principal, NAME_INDEX_HINT, "mysql")
-    .where(principal.c.kind == PrincipalKind.AGENT.value)
-    .order_by(principal.c.name)
+    .with_hint(Client, NAME_INDEX_HINT, "mysql")
+    .where(Client.kind == PrincipalKind.AGENT.value)
+    .order_by(Client.name)
     .limit(BATCH_SIZE)
 )

@@ -12,14 +12,14 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.inbox import event_correlation
+from restante.models.inbox import EventCorrelation
 
 ASK_PREFIX = "ask_"
 """The start of the correlation id of an event that the MCP tool `ask` has published."""
@@ -57,7 +57,7 @@ def _load_followed(session: Session, event_ids: list[bytes]) -> dict[bytes, Conv
     if not event_ids:
         return {}
     found = session.execute(
-        select(event_correlation).where(event_correlation.c.event_id.in_(event_ids))
+        select(EventCorrelation.__table__).where(EventCorrelation.event_id.in_(event_ids))
     )
     return {
         row.event_id: ConversationKey(row.correlation_hash, row.root_id)

@@ -13,21 +13,16 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, select, union_all
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, decode_id
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, find_conversations
 from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
 from restante.inbox.rows import join_content, select_by_event_id
+from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent, ScheduledEvent
 from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    event_content,
-    scheduled_event,
-)
 
 LOOP_REASON = "loop"
 
@@ -145,13 +140,16 @@ _ID_PARAMETERS = ("live", "scheduled", "archived")
 _PARENTS = CompiledStatement(
     union_all(
         join_content(
-            select_by_event_id(*agent_inbox.c["event_id", "recipient_id"], event_content.c.envelope)
-        ).where(agent_inbox.c.event_id.in_(bindparam("live", expanding=True))),
+            select_by_event_id(InboxEvent.event_id, InboxEvent.recipient_id, EventContent.envelope)
+        ).where(InboxEvent.event_id.in_(bindparam("live", expanding=True))),
         *(
             select(table.c.event_id, table.c.recipient_id, table.c.envelope).where(
                 table.c.event_id.in_(bindparam(name, expanding=True))
             )
-            for name, table in (("scheduled", scheduled_event), ("archived", archived_event))
+            for name, table in (
+                ("scheduled", ScheduledEvent.__table__),
+                ("archived", ArchivedEvent.__table__),
+            )
         ),
     ),
     ParentRow,

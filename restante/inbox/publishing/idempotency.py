@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, Protocol
 import orjson
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.exc import OperationalError
+from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound, ValidationFailed
@@ -35,11 +36,11 @@ from restante.inbox.publishing.publication import (
     hash_key,
 )
 from restante.lifecycle import State
+from restante.models.inbox import IdempotencyKey, PublicationKey
 from restante.permissions.principal import Principal
-from restante.session import Session
 from restante.storage.clock import database_now
+from restante.storage.loading import change_rows
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.inbox import idempotency_key, publication_key
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
 
 KEY_GRACE_PERIOD = timedelta(days=30)
@@ -212,19 +213,19 @@ def reserve_if_unused(session: Session, owner: KeyOwner, key: str) -> bool:
 
 def reserve_if_later(session: Session, owner: KeyOwner, key: str, at: datetime) -> bool:
     """Reserve a key for the time `at`. Returns False if it has a later time."""
-    row = idempotency_key.c
+    row = IdempotencyKey
     wanted = [row.principal_id == owner.id, row.key_hash == hash_key(key)]
     if not reserve_if_unused(session, owner, key):
         wanted.append(row.created_at <= at)
     values = {"created_at": at, "expires_at": database_now(session) + _key_lifetime(session)}
-    return bool(session.execute(update(idempotency_key).where(*wanted).values(values)).rowcount)
+    return bool(change_rows(session, update(IdempotencyKey).where(*wanted).values(values)))
 
 
 def lock_value(session: Session, owner: KeyOwner, key: str) -> Any | None:
     """Lock a key whose value changes, and return what `store_result` last saved, or None."""
     if reserve_if_unused(session, owner, key):
         return None
-    value = select(idempotency_key.c.result_ids).filter_by(
+    value = select(IdempotencyKey.result_ids).filter_by(
         principal_id=owner.id, key_hash=hash_key(key)
     )
     return orjson.loads(session.scalar(value.with_for_update()) or b"null")
@@ -319,7 +320,7 @@ def _update(
     if latest_at is not None:
         values["expires_at"] = latest_at + _key_lifetime(session)
     session.execute(
-        update(idempotency_key)
+        update(IdempotencyKey)
         .filter_by(principal_id=principal_id, key_hash=key_hash)
         .values(values)
     )
@@ -330,22 +331,22 @@ def _key_lifetime(session: Session) -> timedelta:
 
 
 _SELECT_KEYS = (
-    select(*(idempotency_key.c[name] for name in StoredResultRow._fields))
-    .with_hint(idempotency_key, "FORCE INDEX (PRIMARY)", "mysql")
+    select(*(IdempotencyKey.__table__.c[name] for name in StoredResultRow._fields))
+    .with_hint(IdempotencyKey, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
-        idempotency_key.c.principal_id == bindparam("principal"),
-        idempotency_key.c.key_hash.in_(bindparam("hashes", expanding=True)),
+        IdempotencyKey.principal_id == bindparam("principal"),
+        IdempotencyKey.key_hash.in_(bindparam("hashes", expanding=True)),
     )
 )
 _FIND = CompiledStatement(_SELECT_KEYS, StoredResultRow)
 _LOCK = CompiledStatement(_SELECT_KEYS.with_for_update(nowait=True), StoredResultRow)
 _INSERT_REQUEST_KEYS = BulkInsert(
-    idempotency_key, *StoredResultRow._fields, "created_at", "expires_at"
+    IdempotencyKey, *StoredResultRow._fields, "created_at", "expires_at"
 )
 _FIND_PUBLICATION_KEYS = CompiledStatement(
-    select(*publication_key.c[PublicationKeyRow._fields])
+    select(*PublicationKey.__table__.c[PublicationKeyRow._fields])
     .filter_by(producer_id=bindparam("producer"), recipient_id=bindparam("to"))
-    .where(publication_key.c.key_hash.in_(bindparam("hashes", expanding=True))),
+    .where(PublicationKey.key_hash.in_(bindparam("hashes", expanding=True))),
     PublicationKeyRow,
 )
-_INSERT_PUBLICATION_KEYS = BulkInsert(publication_key, *PublicationKeyRow._fields)
+_INSERT_PUBLICATION_KEYS = BulkInsert(PublicationKey, *PublicationKeyRow._fields)

@@ -21,17 +21,17 @@ from restante.accounts.grants import get_grants
 from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
+from restante.ids import Prefix, decode_id
 from restante.inbox.json_text import check_depth
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
+from restante.models.accounts import Client
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import SLUG
 from restante.permissions.token_scopes import expand_grants
 from restante.storage.application import AnySession, join_transaction, write_in_transaction
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import principal
 from restante.storage.tenant_status import not_suspended
 
 PAYLOAD_BYTES = 256 * 1024
@@ -102,8 +102,10 @@ def producer_of(session: AnySession, public_id: str) -> Principal:
     """
     session = join_transaction(session)
     kind, principal_id = parse_client_id(public_id)
-    query = select(principal).filter_by(principal_id=principal_id, kind=kind.value, status="active")
-    row = session.execute(query.where(not_suspended(principal))).one_or_none()
+    query = select(Client.__table__).filter_by(
+        principal_id=principal_id, kind=kind.value, status="active"
+    )
+    row = session.execute(query.where(not_suspended(Client))).one_or_none()
     if row is None:
         raise NotFound(
             "The sender was not found. Pass the ID of an active service (svc_…) or agent (agt_…) "

@@ -5,21 +5,23 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from sqlalchemy import insert
+from sqlalchemy.orm import Session
+
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import rows, timeline
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.library import message
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.inbox import EventCopy
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.inbox import event_copy
 
 
 def publish_as_operator(
@@ -58,7 +60,7 @@ def publish_as_operator(
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
     if original_id:
-        session.insert(event_copy, event_id=event.event_id, original_id=original_id)
+        session.execute(insert(EventCopy).values(event_id=event.event_id, original_id=original_id))
     reason = f"to {recipient} in {project}" + (f", based on {copy_of}" if copy_of else "")
     admin.record(session, Action.EVENT_SEND, event.public_id, reason=reason)
     return event

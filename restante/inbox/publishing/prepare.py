@@ -8,6 +8,9 @@ from datetime import datetime
 from itertools import product
 from typing import NamedTuple
 
+from sqlalchemy.orm import Session
+
+from restante.ids import new_ids
 from restante.inbox import provenance, retries
 from restante.inbox.delays import validate_times
 from restante.inbox.failures import Failure
@@ -22,8 +25,6 @@ from restante.inbox.publishing.publication import (
 from restante.inbox.publishing.recipients import Recipients, authorize_project
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.session import Session
-from restante.storage.ids import new_ids
 
 
 class CorrelationRow(NamedTuple):

@@ -11,11 +11,11 @@ from typing import Any
 import orjson
 
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, PublicIdProperty, encode_id
 from restante.inbox.envelope import EventOptions
 from restante.lifecycle import STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, PublicIdProperty, encode_id
 
 
 # Not frozen: a frozen dataclass sets each field through object.__setattr__, which costs 3 µs per

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
+from sqlalchemy.orm import Session
+
 from restante.inbox import failures, ordering, timers
 from restante.inbox.envelope import read_type_and_sender
 from restante.inbox.publishing import capacity, idempotency, prepare, supersede
@@ -21,12 +23,12 @@ from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.publication import SCHEDULED_FIELDS, NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
+from restante.models.inbox import EventCorrelation, ScheduledEvent
 from restante.notifications.notify import record_change
 from restante.permissions.principal import Principal
-from restante.session import Session
 from restante.storage.application import JoinedTransaction
+from restante.storage.loading import insert_many
 from restante.storage.statements import BulkInsert
-from restante.storage.tables.inbox import event_correlation, scheduled_event
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
 
 _BUFFER: TransactionLocal[list[prepare.EventBatch]] = TransactionLocal()
@@ -137,8 +139,9 @@ def _schedule(
 ) -> None:
     """Store events that are not due yet. `timers` appends them to their inboxes later."""
     labels = [read_type_and_sender(event.envelope) for event in events]
-    session.insert_many(
-        scheduled_event,
+    insert_many(
+        session,
+        ScheduledEvent,
         [
             {
                 **{name: getattr(event, name) for name in SCHEDULED_FIELDS},
@@ -157,4 +160,4 @@ def _schedule(
         record_change(session, event.recipient_id)
 
 
-_INSERT_CORRELATIONS = BulkInsert(event_correlation, *prepare.CorrelationRow._fields)
+_INSERT_CORRELATIONS = BulkInsert(EventCorrelation, *prepare.CorrelationRow._fields)

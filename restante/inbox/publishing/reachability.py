@@ -11,20 +11,20 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, bindparam, exists, func, select
+from sqlalchemy import ColumnElement, SQLColumnExpression, bindparam, exists, func, select
+from sqlalchemy.orm import Session
 
 from restante.cache import LRUCache
 from restante.inbox.indexes import select_in_states
 from restante.inbox.summary import MAX_POLL_MS
 from restante.lifecycle import PENDING_STATES
+from restante.models.accounts import Client
+from restante.models.callbacks import Callback
+from restante.models.inbox import Inbox, Presence
+from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import NODE_TIMEOUT
-from restante.session import Session
 from restante.storage.clock import clock_offset, format_timestamp, utc_now
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import inbox, presence
-from restante.storage.tables.notifications import node, open_stream
-from restante.storage.tables.webhooks import callback
 
 MAX_RECIPIENTS_WITH_REACHABILITY = 10
 """The response to a publication with more recipients than this omits reachability."""
@@ -167,42 +167,42 @@ def _mode(row: PresenceRow | ReachabilityRow, now: datetime) -> str:
 def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
     """Build the SQL condition that an agent has an active callback whose circuit is not open."""
     return exists().where(
-        callback.c.agent_id == agent_id,
-        callback.c.status == "active",
-        callback.c.circuit != "open",
+        Callback.agent_id == agent_id,
+        Callback.status == "active",
+        Callback.circuit != "open",
     )
 
 
-def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
+def _build_presence_columns(agent_id: Any) -> list[SQLColumnExpression[Any]]:
     return [
         utc_now().label("now"),
-        select(presence.c.last_seen_at).filter_by(recipient_id=agent_id).label("last_seen_at"),
-        select(func.max(node.c.seen_at))
-        .select_from(open_stream)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == agent_id)
+        select(Presence.last_seen_at).filter_by(recipient_id=agent_id).label("last_seen_at"),
+        select(func.max(Node.seen_at))
+        .select_from(OpenStream)
+        .join(Node, Node.node_id == OpenStream.node_id)
+        .where(OpenStream.recipient_id == agent_id)
         .label("stream_seen_at"),
         has_active_callback(agent_id).label("has_callback"),
-        select(principal.c.answered_by_people)
+        select(Client.answered_by_people)
         .filter_by(principal_id=agent_id)
         .label("answered_by_people"),
     ]
 
 
-_SELECT_PRESENCES = select(
-    inbox.c.recipient_id, *_build_presence_columns(inbox.c.recipient_id)
-).where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+_SELECT_PRESENCES = select(Inbox.recipient_id, *_build_presence_columns(Inbox.recipient_id)).where(
+    Inbox.recipient_id.in_(bindparam("recipients", expanding=True))
+)
 _PENDING = (
     select_in_states(*PENDING_STATES)
-    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .where(Inbox.recipient_id == bindparam("recipient"))
     .limit(COUNT_CAP + 1)
     .subquery()
 )
 _SELECT_REACHABILITY = CompiledStatement(
     select(
         *_build_presence_columns(bindparam("recipient")),
-        select(func.coalesce(func.max(inbox.c.head), 0))
-        .where(inbox.c.recipient_id == bindparam("recipient"))
+        select(func.coalesce(func.max(Inbox.head), 0))
+        .where(Inbox.recipient_id == bindparam("recipient"))
         .label("head"),
         select(func.count()).select_from(_PENDING).label("pending"),
     ),

@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import ColumnElement, Table, and_, bindparam, exists, select
+from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox import failures, lapses, rows, timeline, waiting
 from restante.inbox.answers import load_answered_by
 from restante.inbox.cancel import check_producer, check_visible
@@ -25,23 +27,21 @@ from restante.inbox.publishing.publication import hash_key
 from restante.inbox.read import expiry_reason
 from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import STATUS_BY_STATE, State, effective_state
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventContent,
+    EventCorrelation,
+    EventFailure,
+    Inbox,
+    InboxEvent,
+    ScheduledEvent,
+)
+from restante.models.questions import Answer
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import clock_offset, database_now, format_timestamp, utc_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.pagination import Page
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    event_content,
-    event_correlation,
-    inbox,
-    scheduled_event,
-)
-from restante.storage.tables.quarantine import event_failure
-from restante.storage.tables.questions import answer
 
 SCAN_BATCH_SIZE = 500
 """Events fetched per query after the first, while a page is not full."""
@@ -191,11 +191,11 @@ def _scan_page(
 def _correlation_source(session: Session, tenant_id: bytes, correlation_id: str) -> EntrySource:
     """Return a source of the events with this correlation id, in order of creation."""
     condition = and_(
-        event_correlation.c.tenant_id == tenant_id,
-        event_correlation.c.correlation_hash == hash_key(correlation_id),
-        event_correlation.c.root_id.is_(None),
+        EventCorrelation.tenant_id == tenant_id,
+        EventCorrelation.correlation_hash == hash_key(correlation_id),
+        EventCorrelation.root_id.is_(None),
     )
-    return partial(_list_by_id, session, event_correlation, condition)
+    return partial(_list_by_id, session, EventCorrelation.__table__, condition)
 
 
 def _recipient_source(session: Session, tenant_id: bytes, agent_id: bytes | None) -> EntrySource:
@@ -204,23 +204,25 @@ def _recipient_source(session: Session, tenant_id: bytes, agent_id: bytes | None
     Events with a sequence number come first, in that order. The others follow in order of their
     ids. The archive is read last, so an event that moves there meanwhile is not missed.
     """
-    owner = select(inbox.c.tenant_id).filter_by(recipient_id=agent_id)
+    owner = select(Inbox.tenant_id).filter_by(recipient_id=agent_id)
     if session.scalar(owner) != tenant_id:
         return lambda _after, _limit: []
-    scheduled = scheduled_event.c.recipient_id == agent_id
+    scheduled = ScheduledEvent.recipient_id == agent_id
     unnumbered = and_(
-        archived_event.c.recipient_id == agent_id, archived_event.c.sequence_number.is_(None)
+        ArchivedEvent.recipient_id == agent_id, ArchivedEvent.sequence_number.is_(None)
     )
 
     def list_entries(after: Any, limit: int) -> list[ReceiptListEntry]:
         entries = []
         if not isinstance(after, str):
-            live = _list_by_number(session, agent_inbox, agent_id, after or 0, limit)
-            archived = _list_by_number(session, archived_event, agent_id, after or 0, limit)
+            live = _list_by_number(session, InboxEvent.__table__, agent_id, after or 0, limit)
+            archived = _list_by_number(
+                session, ArchivedEvent.__table__, agent_id, after or 0, limit
+            )
             entries, after = sorted({*live, *archived}), None
         if len(entries) < limit:
-            live = _list_by_id(session, scheduled_event, scheduled, after, limit)
-            archived = _list_by_id(session, archived_event, unnumbered, after, limit)
+            live = _list_by_id(session, ScheduledEvent.__table__, scheduled, after, limit)
+            archived = _list_by_id(session, ArchivedEvent.__table__, unnumbered, after, limit)
             entries += sorted({*live, *archived})
         return entries[:limit]
 
@@ -328,15 +330,26 @@ def _stage(state: State, claimed_at: datetime | None) -> str:
 _IN_INBOX = (
     rows.join_content(
         rows.select_by_event_id(
-            *agent_inbox.c["recipient_id", "sequence_number", "project_id", "state", "attempts"],
-            *agent_inbox.c["available_at", "first_claimed_at", "claim_expires_at"],
-            *agent_inbox.c["expires_at", "due_at", "finished_at"],
-            *event_content.c["envelope", "options", "result", "progress"],
-            exists().where(event_failure.c.event_id == agent_inbox.c.event_id).label("has_failed"),
-            exists().where(answer.c.event_id == agent_inbox.c.event_id).label("has_answer"),
+            InboxEvent.recipient_id,
+            InboxEvent.sequence_number,
+            InboxEvent.project_id,
+            InboxEvent.state,
+            InboxEvent.attempts,
+            InboxEvent.available_at,
+            InboxEvent.first_claimed_at,
+            InboxEvent.claim_expires_at,
+            InboxEvent.expires_at,
+            InboxEvent.due_at,
+            InboxEvent.finished_at,
+            EventContent.envelope,
+            EventContent.options,
+            EventContent.result,
+            EventContent.progress,
+            exists().where(EventFailure.event_id == InboxEvent.event_id).label("has_failed"),
+            exists().where(Answer.event_id == InboxEvent.event_id).label("has_answer"),
             utc_now().label("now"),
         )
     )
-    .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
-    .where(agent_inbox.c.event_id == bindparam("event"), inbox.c.tenant_id == bindparam("tenant"))
+    .join(Inbox, Inbox.recipient_id == InboxEvent.recipient_id)
+    .where(InboxEvent.event_id == bindparam("event"), Inbox.tenant_id == bindparam("tenant"))
 )

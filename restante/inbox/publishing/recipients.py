@@ -13,19 +13,19 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
 from restante.accounts.names import derive_unknown_id
 from restante.accounts.projects import map_receiving_scopes
 from restante.context import context
 from restante.errors import RecipientRefused, RestanteError, TurnConflict, ValidationFailed
+from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.publication import Publication
+from restante.models.accounts import Client, GrantedScope, Tenant
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now
-from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.accounts import granted_scope, principal, tenant
 
 
 class RecipientRow(NamedTuple):
@@ -191,25 +191,25 @@ def authorize_project(producer: Principal, publication: Publication, pointer: st
 
 _SELECT_AGENTS = (
     select(
-        principal.c.principal_id,
-        principal.c.name,
-        granted_scope.c.scope,
-        principal.c.max_pending,
-        tenant.c.max_pending.label("tenant_limit"),
+        Client.principal_id,
+        Client.name,
+        GrantedScope.scope,
+        Client.max_pending,
+        Tenant.max_pending.label("tenant_limit"),
         utc_now().label("now"),
     )
-    .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)
+    .join(Tenant, Tenant.tenant_id == Client.tenant_id)
     .outerjoin(
-        granted_scope,
-        (granted_scope.c.principal_id == principal.c.principal_id)
-        & granted_scope.c.scope.in_(bindparam("scopes", expanding=True)),
+        GrantedScope,
+        (GrantedScope.principal_id == Client.principal_id)
+        & GrantedScope.scope.in_(bindparam("scopes", expanding=True)),
     )
     .where(
-        principal.c.tenant_id == bindparam("tenant"),
-        principal.c.kind == "agent",
-        principal.c.status != "removed",
+        Client.tenant_id == bindparam("tenant"),
+        Client.kind == "agent",
+        Client.status != "removed",
     )
 )
 _KEYS = bindparam("keys", expanding=True)  # type: ignore[var-annotated]
-_BY_ID = CompiledStatement(_SELECT_AGENTS.where(principal.c.principal_id.in_(_KEYS)), RecipientRow)
-_BY_NAME = CompiledStatement(_SELECT_AGENTS.where(principal.c.name.in_(_KEYS)), RecipientRow)
+_BY_ID = CompiledStatement(_SELECT_AGENTS.where(Client.principal_id.in_(_KEYS)), RecipientRow)
+_BY_NAME = CompiledStatement(_SELECT_AGENTS.where(Client.name.in_(_KEYS)), RecipientRow)

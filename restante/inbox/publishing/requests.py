@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from sqlalchemy.orm import Session
+
 from restante.errors import RestanteError
 from restante.inbox.publishing import idempotency
 from restante.inbox.publishing.append import LockedInboxRow, lock_inboxes
@@ -24,7 +26,6 @@ from restante.inbox.publishing.recipients import (
     report_addresses_as_given,
 )
 from restante.permissions.principal import Principal
-from restante.session import Session
 from restante.storage.group_commit import Postponed, RunSeparately
 from restante.storage.transaction import may_wait
 

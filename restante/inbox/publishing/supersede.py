@@ -15,15 +15,16 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, select
+from sqlalchemy.orm import Session
 
 from restante.inbox import locks, ordering, rows, transitions
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import SUPERSEDED, State, Trigger, effective_state
-from restante.session import Session
+from restante.models.inbox import InboxEvent, ScheduledEvent, SupersedeKey
 from restante.storage.clock import database_now
+from restante.storage.loading import change_rows, insert_many
 from restante.storage.prune import retention_cutoff
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
 
 
 class _SupersedeKey(NamedTuple):
@@ -56,8 +57,9 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
     """
     older = _lock_links(session, {_get_key(event) for event in newer if not event.quarantined})
     _supersede(session, older, ordering.key_ids(newer))
-    session.insert_many(
-        supersede_key,
+    insert_many(
+        session,
+        SupersedeKey,
         [
             {
                 **_get_key(event)._asdict(),
@@ -86,26 +88,27 @@ def prune(session: Session, *, limit: int) -> int:
     """Delete up to `limit` keys of events that retention has archived, and return the count."""
     cutoff = retention_cutoff(session)
     stored = (
-        select(table.c.event_id).filter_by(event_id=supersede_key.c.event_id)
-        for table in (agent_inbox, scheduled_event)
+        select(table.c.event_id).filter_by(event_id=SupersedeKey.event_id)
+        for table in (InboxEvent.__table__, ScheduledEvent.__table__)
     )
     orphans = session.execute(
-        select(supersede_key.c.created_at, supersede_key.c.event_id)
+        select(SupersedeKey.created_at, SupersedeKey.event_id)
         .where(
-            supersede_key.c.created_at < cutoff,
+            SupersedeKey.created_at < cutoff,
             *(~events.exists() for events in stored),
         )
-        .order_by(supersede_key.c.created_at)
+        .order_by(SupersedeKey.created_at)
         .limit(limit)
     ).all()
     if not orphans:
         return 0
-    return session.execute(
-        delete(supersede_key).where(
-            supersede_key.c.created_at.between(orphans[0].created_at, orphans[-1].created_at),
-            supersede_key.c.event_id.in_(sorted(row.event_id for row in orphans)),
-        )
-    ).rowcount
+    return change_rows(
+        session,
+        delete(SupersedeKey).where(
+            SupersedeKey.created_at.between(orphans[0].created_at, orphans[-1].created_at),
+            SupersedeKey.event_id.in_(sorted(row.event_id for row in orphans)),
+        ),
+    )
 
 
 def _get_key(event: NewEvent) -> _SupersedeKey:
@@ -139,20 +142,22 @@ def _supersede(
             event_ids.remove(row.event_id)  # After a redrive, it can be superseded again.
     if event_ids:
         session.execute(
-            delete(supersede_key).where(
-                supersede_key.c.recipient_id.in_(sorted({link.recipient_id for link in links})),
-                supersede_key.c.event_id.in_(sorted(event_ids)),
+            delete(SupersedeKey).where(
+                SupersedeKey.recipient_id.in_(sorted({link.recipient_id for link in links})),
+                SupersedeKey.event_id.in_(sorted(event_ids)),
             )
         )
 
 
 _LOCK_LINKS = CompiledStatement(
-    select(*supersede_key.c["recipient_id", "project_id", "event_id"])
-    .add_columns(supersede_key.c.ordering_hash.label("key_hash"))
+    select(SupersedeKey.recipient_id, SupersedeKey.project_id, SupersedeKey.event_id)
+    .add_columns(SupersedeKey.ordering_hash.label("key_hash"))
     # For a small table the optimiser may choose a plan that locks the rows of other inboxes.
-    .with_hint(supersede_key, "FORCE INDEX (PRIMARY)", "mysql")
-    .where(supersede_key.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .filter_by(project_id=bindparam("project"), key_hash=bindparam("key"))
+    .with_hint(SupersedeKey, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(SupersedeKey.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .where(
+        SupersedeKey.project_id == bindparam("project"), SupersedeKey.key_hash == bindparam("key")
+    )
     .with_for_update(),
     _LinkRow,
 )

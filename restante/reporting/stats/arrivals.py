@@ -11,15 +11,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import bindparam, func, insert, or_, select
+from sqlalchemy.orm import Session
 
+from restante.ids import not_self_test
+from restante.models.inbox import Inbox, InboxEvent
+from restante.models.stats import ArrivalMark
 from restante.reporting.stats.counters import ActivityCounts, CounterKey, add_counts
 from restante.reporting.stats.slots import upsert
-from restante.session import Session
-from restante.storage.ids import not_self_test
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.numbering import Numbering
-from restante.storage.tables.inbox import agent_inbox, inbox
-from restante.storage.tables.stats import arrival_mark
 from restante.storage.transaction import retry_on_duplicate
 
 INBOXES_PER_BATCH = 100
@@ -44,7 +44,7 @@ def count_arrivals(
     session: Session, after: bytes, only: Sequence[bytes] | None = None
 ) -> ArrivalBatch:
     """Count up to 20,000 new events in the inboxes after an id, or `only` in some, without locks."""
-    chosen = () if only is None else [inbox.c.recipient_id.in_(only)]
+    chosen = () if only is None else [Inbox.recipient_id.in_(only)]
     inboxes = session.execute(_WITH_NEW_EVENTS.where(*chosen), {"after": after}).all()
     marks, ranges, budget = {}, [], EVENTS_PER_BATCH
     for row in inboxes:
@@ -52,8 +52,8 @@ def count_arrivals(
         end = numbering.advance(start, budget)
         marks[row.recipient_id] = (row.mark, end)
         ranges.append(
-            (agent_inbox.c.recipient_id == row.recipient_id)
-            & agent_inbox.c.sequence_number.between(start + 1, end)
+            (InboxEvent.recipient_id == row.recipient_id)
+            & InboxEvent.sequence_number.between(start + 1, end)
         )
         budget -= min(budget, numbering.count(after=start))
         if end == row.head:
@@ -85,41 +85,41 @@ def save_arrivals(session: Session, batch: ArrivalBatch) -> None:
     if first_marks := [row for id_, row in marks.items() if id_ not in stored]:
         # Another process may be first. The retry finds its mark.
         with retry_on_duplicate():
-            session.execute(insert(arrival_mark), first_marks)
+            session.execute(insert(ArrivalMark), first_marks)
     moved = [row for id_, row in marks.items() if id_ in stored]
-    upsert(session, arrival_mark, moved, replaced=["sequence_number"])
+    upsert(session, ArrivalMark.__table__, moved, replaced=["sequence_number"])
     add_counts(session, {key: n for key, n in batch.counts.items() if key.recipient_id in marks})
 
 
 _WITH_NEW_EVENTS = (
     select(
-        inbox.c.recipient_id,
-        inbox.c.head,
-        inbox.c.skips,
-        arrival_mark.c.sequence_number.label("mark"),
+        Inbox.recipient_id,
+        Inbox.head,
+        Inbox.skips,
+        ArrivalMark.sequence_number.label("mark"),
     )
-    .outerjoin(arrival_mark, arrival_mark.c.recipient_id == inbox.c.recipient_id)
+    .outerjoin(ArrivalMark, ArrivalMark.recipient_id == Inbox.recipient_id)
     .where(
-        inbox.c.recipient_id > bindparam("after"),
-        not_self_test(inbox.c.recipient_id),
-        inbox.c.head > func.coalesce(arrival_mark.c.sequence_number, 0),
+        Inbox.recipient_id > bindparam("after"),
+        not_self_test(Inbox.recipient_id),
+        Inbox.head > func.coalesce(ArrivalMark.sequence_number, 0),
     )
-    .order_by(inbox.c.recipient_id)
+    .order_by(Inbox.recipient_id)
     .limit(INBOXES_PER_BATCH)
 )
 _MINUTE = {
-    "mysql": func.to_seconds(agent_inbox.c.available_at).op("DIV")(60),
-    "sqlite": func.substr(agent_inbox.c.available_at, 1, len("2026-11-30 12:00")),
+    "mysql": func.to_seconds(InboxEvent.available_at).op("DIV")(60),
+    "sqlite": func.substr(InboxEvent.available_at, 1, len("2026-11-30 12:00")),
 }
-_GROUPS = (agent_inbox.c.recipient_id, agent_inbox.c.project_id)
+_GROUPS = (InboxEvent.recipient_id, InboxEvent.project_id)
 _COUNTS = (
-    select(*_GROUPS, func.min(agent_inbox.c.available_at), func.count())
-    .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
+    select(*_GROUPS, func.min(InboxEvent.available_at), func.count())
+    .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
     .group_by(*_GROUPS)
 )
 _LOCK_MARKS = (
-    select(arrival_mark)
-    .where(arrival_mark.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .order_by(arrival_mark.c.recipient_id)
+    select(ArrivalMark.__table__)
+    .where(ArrivalMark.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .order_by(ArrivalMark.recipient_id)
     .with_for_update()
 )

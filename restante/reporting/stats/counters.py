@@ -14,18 +14,19 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from sqlalchemy.orm import Session
+
 from restante.instrumentation import EngineMetric, Measurement
-from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
-from restante.session import Session
-from restante.storage.clock import database_now
-from restante.storage.lookups import find_tenant_ids
-from restante.storage.tables.stats import (
+from restante.models.stats import (
     ALL_PROJECTS_ID,
     COUNTER_COLUMNS,
     LATENCY_COLUMNS,
-    inbox_history,
-    tenant_history,
+    InboxHistory,
+    TenantHistory,
 )
+from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
+from restante.storage.clock import database_now
+from restante.storage.lookups import find_tenant_ids
 
 LATENCY_BUCKETS_MS = tuple(digit * 10**power for power in range(1, 9) for digit in (1, 3))
 """The upper bounds of the latency buckets, from 10 ms to 3.5 days. One more bucket has no bound."""
@@ -133,9 +134,11 @@ def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) ->
         by_tenant[tenant_ids[recipient_id], ALL_PROJECTS_ID, minute].add(value)
     now = database_now(session)
     inbox_rows = _build_rows("recipient_id", by_inbox, now, latency_columns=())
-    upsert(session, inbox_history, inbox_rows, added=COUNTER_COLUMNS)
+    upsert(session, InboxHistory.__table__, inbox_rows, added=COUNTER_COLUMNS)
     tenant_rows = _build_rows("tenant_id", by_tenant, now, latency_columns=LATENCY_COLUMNS)
-    upsert(session, tenant_history, tenant_rows, added=(*COUNTER_COLUMNS, *LATENCY_COLUMNS))
+    upsert(
+        session, TenantHistory.__table__, tenant_rows, added=(*COUNTER_COLUMNS, *LATENCY_COLUMNS)
+    )
     return list(tenant_ids)
 
 

@@ -13,7 +13,7 @@ from sqlalchemy import (
     ColumnElement,
     FromClause,
     Integer,
-    Select,
+    SQLColumnExpression,
     Table,
     bindparam,
     case,
@@ -25,19 +25,14 @@ from sqlalchemy import (
     true,
     union_all,
 )
+from sqlalchemy.orm import Session
 
+from restante.ids import not_self_test
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT, is_event_of
 from restante.lifecycle import PENDING_STATES, State
-from restante.session import Session
-from restante.storage.ids import not_self_test
-from restante.storage.tables.accounts import project, tenant
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
-)
+from restante.models.accounts import Project, Tenant
+from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent
+from restante.models.types import AnySelect
 
 INBOXES_PER_BATCH = 200
 
@@ -99,7 +94,7 @@ def measure_depths(
     Returns:
         The depths, and the id to continue after, or None if there are no more inboxes.
     """
-    query = _NEXT_INBOXES if only is None else _NEXT_INBOXES.where(inbox.c.recipient_id.in_(only))
+    query = _NEXT_INBOXES if only is None else _NEXT_INBOXES.where(Inbox.recipient_id.in_(only))
     inboxes = session.execute(query, {"after": after}).all()
     if not inboxes:
         return [], None
@@ -122,7 +117,7 @@ def measure_tenant(session: Session, tenant_id: bytes) -> list[InboxDepth]:
     return [InboxDepth(id_, tenant_id, projects) for id_, projects in found.items()]
 
 
-def select_depths(inboxes: ColumnElement[bool]) -> Select[Any]:
+def select_depths(inboxes: ColumnElement[bool]) -> AnySelect:
     """Select the fields of `Depth` for each `recipient_id` and `project_id` with unfinished events.
 
     `inboxes` is a condition on the table `inbox`. The query reads one index entry for each
@@ -133,8 +128,8 @@ def select_depths(inboxes: ColumnElement[bool]) -> Select[Any]:
     key = parts.c["recipient_id", "project_id"]
     counts = (cast(func.sum(parts.c[name]), Integer).label(name) for name in _STATUSES)
     return (
-        select(*key, *counts, func.min(agent_inbox.c.available_at).label("oldest_at"))
-        .outerjoin_from(parts, agent_inbox, is_event_of(parts))
+        select(*key, *counts, func.min(InboxEvent.available_at).label("oldest_at"))
+        .outerjoin_from(parts, InboxEvent, is_event_of(parts))
         .group_by(*key)
     )
 
@@ -146,32 +141,32 @@ def _group_by_inbox(rows: Iterable[Any]) -> defaultdict[bytes, dict[bytes, Depth
     return projects
 
 
-def _select_queued(condition: ColumnElement[bool]) -> Select[Any]:
+def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
     """Count pending and quarantined events, in the range of projects that each inbox uses."""
-    entry = queue_entry.c
-    used = select(entry.project_id).where(entry.recipient_id == inbox.c.recipient_id).limit(1)
-    used = used.with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+    entry = QueueEntry
+    used = select(entry.project_id).where(entry.recipient_id == Inbox.recipient_id).limit(1)
+    used = used.with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
     # Without the recipient in ORDER BY, MySQL would sort all entries of the inbox.
     first = used.order_by(entry.recipient_id, entry.project_id).label("first_id")
     last = used.order_by(entry.recipient_id.desc(), entry.project_id.desc()).label("last_id")
-    ranges = select(inbox.c.recipient_id, inbox.c.tenant_id, first, last).where(condition)
+    ranges = select(Inbox.recipient_id, Inbox.tenant_id, first, last).where(condition)
     inboxes = ranges.distinct().subquery("inboxes")  # DISTINCT makes it find each range only once.
     return (
         _select_counts(
             inboxes,
-            queue_entry,
+            QueueEntry.__table__,
             pending=func.count(_PENDING_NUMBER),
             quarantined=func.count() - func.count(_PENDING_NUMBER),
             sequence_number=func.min(_PENDING_NUMBER),
         )
-        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
-        .join(project, project.c.tenant_id == inboxes.c.tenant_id)
-        .where(project.c.project_id.between(inboxes.c.first_id, inboxes.c.last_id))
+        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+        .join(Project, Project.tenant_id == inboxes.c.tenant_id)
+        .where(Project.project_id.between(inboxes.c.first_id, inboxes.c.last_id))
         .join(_STATES, true())
         .outerjoin(  # An outer join makes SQLite read the entries last.
-            queue_entry,
+            QueueEntry,
             (entry.recipient_id == inboxes.c.recipient_id)
-            & (entry.project_id == project.c.project_id)
+            & (entry.project_id == Project.project_id)
             & (entry.state == _STATES.c.state),
         )
         .having(func.count(entry.state) > 0)
@@ -179,8 +174,8 @@ def _select_queued(condition: ColumnElement[bool]) -> Select[Any]:
 
 
 def _select_counts(
-    inboxes: FromClause, entries: Table, **values: ColumnElement[Any]
-) -> Select[Any]:
+    inboxes: FromClause, entries: Table, **values: SQLColumnExpression[Any]
+) -> AnySelect:
     """Select counts from a table that the caller joins to `inboxes`. Other statuses count as 0.
 
     The value `sequence_number` is that of the first pending event.
@@ -198,32 +193,30 @@ def _select_counts(
 
 _STATUSES = ("pending", "scheduled", "claimed", "quarantined")
 _NEXT_INBOXES = (
-    select(inbox.c.recipient_id, inbox.c.tenant_id)
-    .where(inbox.c.recipient_id > bindparam("after"), not_self_test(inbox.c.recipient_id))
-    .order_by(inbox.c.recipient_id)
+    select(Inbox.recipient_id, Inbox.tenant_id)
+    .where(Inbox.recipient_id > bindparam("after"), not_self_test(Inbox.recipient_id))
+    .order_by(Inbox.recipient_id)
     .limit(INBOXES_PER_BATCH)
 )
-_TENANTS = select(tenant.c.tenant_id).where(
-    not_self_test(tenant.c.tenant_id),
+_TENANTS = select(Tenant.tenant_id).where(
+    not_self_test(Tenant.tenant_id),
     # MySQL would turn EXISTS into a join that may read all inboxes.
-    select(1).where(inbox.c.tenant_id == tenant.c.tenant_id).limit(1).scalar_subquery() == 1,
+    select(1).where(Inbox.tenant_id == Tenant.tenant_id).limit(1).scalar_subquery() == 1,
 )
 # Join on one state at a time. With `IN`, the database would also read the entries of an inbox's
 # cancelled and expired events.
 _STATES = union_all(
     *(select(literal(state.value).label("state")) for state in (*PENDING_STATES, State.QUARANTINED))
 ).subquery("states")
-_PENDING_NUMBER = case(
-    (queue_entry.c.state != State.QUARANTINED.value, queue_entry.c.sequence_number)
-)
+_PENDING_NUMBER = case((QueueEntry.state != State.QUARANTINED.value, QueueEntry.sequence_number))
 _PARTS = (
-    _select_counts(inbox, lease_entry, claimed=func.count())
-    .with_hint(lease_entry, "FORCE INDEX (PRIMARY)", "mysql")
-    .join(lease_entry, lease_entry.c.recipient_id == inbox.c.recipient_id),
-    _select_counts(inbox, scheduled_event, scheduled=func.count())
-    .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
-    .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
-    .where(scheduled_event.c.due_at.is_not(None)),
+    _select_counts(Inbox.__table__, LeaseEntry.__table__, claimed=func.count())
+    .with_hint(LeaseEntry, "FORCE INDEX (PRIMARY)", "mysql")
+    .join(LeaseEntry, LeaseEntry.recipient_id == Inbox.recipient_id),
+    _select_counts(Inbox.__table__, ScheduledEvent.__table__, scheduled=func.count())
+    .with_hint(ScheduledEvent, SCHEDULED_INDEX_HINT, "mysql")
+    .join(ScheduledEvent, ScheduledEvent.recipient_id == Inbox.recipient_id)
+    .where(ScheduledEvent.due_at.is_not(None)),
 )
-_OF_INBOXES = select_depths(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-_OF_TENANT = select_depths(inbox.c.tenant_id == bindparam("tenant"))
+_OF_INBOXES = select_depths(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
+_OF_TENANT = select_depths(Inbox.tenant_id == bindparam("tenant"))

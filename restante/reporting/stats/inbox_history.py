@@ -15,7 +15,9 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
+from restante.models.stats import COUNTER_COLUMNS, InboxHistory
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.reporting.stats.slots import (
@@ -31,8 +33,6 @@ from restante.reporting.stats.tenant_history import (
     HistorySlot,
     read_sample_times,
 )
-from restante.session import Session
-from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history
 
 
 def write_depth_history(session: Session, at: datetime, inboxes: Sequence[InboxDepth]) -> int:
@@ -55,7 +55,7 @@ def write_depth_history(session: Session, at: datetime, inboxes: Sequence[InboxD
             changed.append({"recipient_id": key[0], "project_id": key[1], **depth._asdict()})
     slots = [slot_columns(at, span) | {"sampled_at": at} for span in RETENTION_BY_SPAN]
     rows = [depth_columns | slot for depth_columns in changed for slot in slots]
-    upsert(session, inbox_history, rows, replaced=("sampled_at", *Depth._fields))
+    upsert(session, InboxHistory.__table__, rows, replaced=("sampled_at", *Depth._fields))
     return len(changed)
 
 
@@ -72,13 +72,13 @@ def read_inbox_history(
 
     Slots in which nothing was sampled or counted are omitted.
     """
-    query = select(inbox_history).where(
-        inbox_history.c.recipient_id == recipient_id,
-        inbox_history.c.span_seconds == span_seconds,
-        inbox_history.c.slot_at >= slot_start(since, QUARTER_HOUR),
+    query = select(InboxHistory.__table__).where(
+        InboxHistory.recipient_id == recipient_id,
+        InboxHistory.span_seconds == span_seconds,
+        InboxHistory.slot_at >= slot_start(since, QUARTER_HOUR),
     )
     if project_id is not None:
-        query = query.where(inbox_history.c.project_id == project_id)
+        query = query.where(InboxHistory.project_id == project_id)
     rows_by_slot: defaultdict[datetime, list[Any]] = defaultdict(list)
     for row in session.execute(query):
         rows_by_slot[row.slot_at].append(row)
@@ -96,9 +96,9 @@ def read_inbox_history(
     return slots
 
 
-_LAST_WRITTEN = select(inbox_history).where(
-    inbox_history.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-    inbox_history.c.span_seconds == TWO_HOURS,
-    inbox_history.c.slot_at == bindparam("slot"),
-    inbox_history.c.sampled_at.is_not(None),
+_LAST_WRITTEN = select(InboxHistory.__table__).where(
+    InboxHistory.recipient_id.in_(bindparam("recipients", expanding=True)),
+    InboxHistory.span_seconds == TWO_HOURS,
+    InboxHistory.slot_at == bindparam("slot"),
+    InboxHistory.sampled_at.is_not(None),
 )

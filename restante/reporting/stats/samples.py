@@ -10,10 +10,11 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.models.stats import Sample
 from restante.storage.clock import clock_offset, database_now, utc_now
-from restante.storage.tables.stats import sample
+from restante.storage.loading import insert_many
 from restante.storage.transaction import retry_on_duplicate
 
 SLOT_SECONDS = 15
@@ -40,7 +41,7 @@ def reserve_slot(session: Session) -> datetime | None:
     now = database_now(session)
     slot = now.replace(microsecond=0) - timedelta(seconds=now.second % SLOT_SECONDS)
     taken = session.execute(
-        select(sample.c.amount).filter_by(sampled_at=slot, scope=GLOBAL_SCOPE, measure=Measure.SLOT)
+        select(Sample.amount).filter_by(sampled_at=slot, scope=GLOBAL_SCOPE, measure=Measure.SLOT)
     )
     if taken.first() is not None:
         return None
@@ -54,8 +55,9 @@ def write_samples(
     session: Session, slot: datetime, values: Mapping[tuple[str, str], float]
 ) -> None:
     """Write the values of a slot that the caller has reserved."""
-    session.insert_many(
-        sample,
+    insert_many(
+        session,
+        Sample,
         [
             {"sampled_at": slot, "scope": scope, "measure": measure, "amount": amount}
             for (scope, measure), amount in sorted(values.items())
@@ -79,12 +81,12 @@ def latest_samples(session: Session) -> SampleValues:
 
 
 _LAST_SLOT = (
-    select(sample.c.sampled_at)
+    select(Sample.sampled_at)
     .filter_by(scope=GLOBAL_SCOPE, measure=Measure.PENDING)
-    .order_by(sample.c.sampled_at.desc())
+    .order_by(Sample.sampled_at.desc())
     .limit(1)
 )
-_LATEST = select(sample, utc_now().label("now")).where(
-    sample.c.sampled_at == _LAST_SLOT.correlate(None).scalar_subquery(),
-    sample.c.measure != Measure.SLOT,
+_LATEST = select(Sample.__table__, utc_now().label("now")).where(
+    Sample.sampled_at == _LAST_SLOT.correlate(None).scalar_subquery(),
+    Sample.measure != Measure.SLOT,
 )

@@ -7,19 +7,19 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
+from restante.models.inbox import Inbox
 from restante.permissions.roles import Permission
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.depths import EMPTY
 from restante.reporting.stats.inbox_history import read_inbox_history
 from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
 from restante.reporting.stats.tenant_history import DepthSample, HistorySlot, read_tenant_history
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import inbox
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,11 +154,11 @@ def _find_start(
         return scope.agent.created_at
     # Ids sort by creation time, so the index finds the first inbox directly.
     lowest = (
-        select(inbox.c.recipient_id)
+        select(Inbox.recipient_id)
         .filter_by(tenant_id=administrator.tenant_id)
-        .order_by(inbox.c.recipient_id)
+        .order_by(Inbox.recipient_id)
         .limit(1)
         .scalar_subquery()
     )
-    query = select(principal.c.created_at).filter_by(principal_id=lowest)
+    query = select(models.accounts.Client.created_at).filter_by(principal_id=lowest)
     return session.execute(query).scalar_one_or_none()

@@ -13,8 +13,7 @@ from typing import Any
 
 from sqlalchemy import Table
 from sqlalchemy.dialects import mysql, sqlite
-
-from restante.session import Session
+from sqlalchemy.orm import Session
 
 MINUTE, QUARTER_HOUR, TWO_HOURS = 60, 900, 7_200
 RETENTION_BY_SPAN = {

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
+from restante.models.inbox import LeaseEntry
+from restante.models.notifications import Notification
 from restante.notifications.tailer import find_last_id
 from restante.reporting.stats import depths
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.inbox import lease_entry
-from restante.storage.tables.notifications import notification
 
 MAX_NOTIFICATIONS = 5_000
 """With more changes than this, a full count adds little to the server's load."""
@@ -55,7 +55,7 @@ class DepthSnapshot:
         return [each for each in current.values() if each.tenant_id == tenant_id and each.projects]
 
 
-_NOTIFIED = select(notification.c.recipient_id).where(
-    notification.c.notification_id.between(bindparam("first"), bindparam("last"))
+_NOTIFIED = select(Notification.recipient_id).where(
+    Notification.notification_id.between(bindparam("first"), bindparam("last"))
 )
-_WITH_LEASES = select(lease_entry.c.recipient_id).distinct().limit(depths.INBOXES_PER_BATCH)
+_WITH_LEASES = select(LeaseEntry.recipient_id).distinct().limit(depths.INBOXES_PER_BATCH)

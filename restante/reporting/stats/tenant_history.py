@@ -13,20 +13,15 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import bindparam, select
+from sqlalchemy.orm import Session
 
+from restante.models.stats import ALL_PROJECTS_ID, COUNTER_COLUMNS, LATENCY_COLUMNS, TenantHistory
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.reporting.stats.slots import (
     RETENTION_BY_SPAN,
     slot_columns,
     upsert,
-)
-from restante.session import Session
-from restante.storage.tables.stats import (
-    ALL_PROJECTS_ID,
-    COUNTER_COLUMNS,
-    LATENCY_COLUMNS,
-    tenant_history,
 )
 
 MAX_SAMPLE_AGE = timedelta(minutes=10)
@@ -71,7 +66,7 @@ def write_tenant_depths(
         values = {"tenant_id": tenant_id, "project_id": project_id, "sampled_at": at}
         values |= sum_depths(depths)._asdict()
         rows += [values | slot for slot in slots]
-    upsert(session, tenant_history, rows, replaced=("sampled_at", *Depth._fields))
+    upsert(session, TenantHistory.__table__, rows, replaced=("sampled_at", *Depth._fields))
 
 
 def read_tenant_history(
@@ -114,12 +109,12 @@ def _slot_from_row(row: Any) -> HistorySlot:
     return HistorySlot(row.slot_at, sample, counts)
 
 
-_SLOTS = select(tenant_history).where(
-    tenant_history.c.tenant_id == bindparam("tenant"),
-    tenant_history.c.project_id == bindparam("project"),
-    tenant_history.c.span_seconds == bindparam("span"),
-    tenant_history.c.slot_at >= bindparam("since"),
+_SLOTS = select(TenantHistory.__table__).where(
+    TenantHistory.tenant_id == bindparam("tenant"),
+    TenantHistory.project_id == bindparam("project"),
+    TenantHistory.span_seconds == bindparam("span"),
+    TenantHistory.slot_at >= bindparam("since"),
 )
-_SAMPLE_TIMES = _SLOTS.with_only_columns(
-    tenant_history.c.slot_at, tenant_history.c.sampled_at
-).where(tenant_history.c.sampled_at.is_not(None))
+_SAMPLE_TIMES = _SLOTS.with_only_columns(TenantHistory.slot_at, TenantHistory.sampled_at).where(
+    TenantHistory.sampled_at.is_not(None)
+)

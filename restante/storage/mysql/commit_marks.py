@@ -13,24 +13,25 @@ from typing import Any
 
 from sqlalchemy import Connection, Engine, event
 
-from restante.storage.ids import new_id
-from restante.storage.tables.inbox import presence
-from restante.storage.tables.notifications import node, notification, open_stream
-from restante.storage.tables.stats import (
-    arrival_mark,
-    commit_mark,
-    inbox_history,
-    sample,
-    tenant_history,
-)
+from restante.ids import new_id
+from restante.models.database import CommitMark
+from restante.models.inbox import Presence
+from restante.models.notifications import Node, Notification, OpenStream
+from restante.models.stats import ArrivalMark, InboxHistory, Sample, TenantHistory
 
 MARK_RETENTION = timedelta(days=7)
 
 _DISPOSABLE_TABLES = frozenset(
     table.name
     for table in (
-        *(node, open_stream, notification, presence),
-        *(sample, tenant_history, inbox_history, arrival_mark, commit_mark),
+        *(Node.__table__, OpenStream.__table__, Notification.__table__, Presence.__table__),
+        *(
+            Sample.__table__,
+            TenantHistory.__table__,
+            InboxHistory.__table__,
+            ArrivalMark.__table__,
+            CommitMark.__table__,
+        ),
     )
 )
 """Tables that even an idle server writes. Losing their last changes breaks no guarantee."""

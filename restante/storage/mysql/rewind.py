@@ -22,9 +22,9 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from restante.errors import DatabaseRewound
+from restante.models.database import CommitMark
 from restante.storage.mysql.batch import Row
 from restante.storage.mysql.commit_marks import MARK_RETENTION
-from restante.storage.tables.stats import commit_mark
 
 log = logging.getLogger("restante.storage")
 
@@ -38,7 +38,7 @@ REWOUND_ADVICE = (
     "running."
 )
 
-(_BY_TIME,) = commit_mark.indexes
+(_BY_TIME,) = CommitMark.__table__.indexes
 _NEWEST = (
     "SELECT CONCAT_WS(',', HEX(connection_id), commit_number, marked_at, @@GLOBAL.server_id)"
     f" FROM restante_commit_mark FORCE INDEX ({_BY_TIME.name}) ORDER BY marked_at DESC LIMIT 1"

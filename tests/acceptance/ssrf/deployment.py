@@ -15,8 +15,8 @@ from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.errors import Overloaded
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.webhooks import callback_challenge
+from restante.ids import Prefix, encode_id
+from restante.models.callbacks import CallbackChallenge
 from testkit.serving import Served
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import call, fetch_token
@@ -75,7 +75,7 @@ class Deployment:
         """Register a callback, resetting the host's challenge rate limit if necessary."""
         while (got := self.agent("", {"url": url, "secret": SECRET, "mode": "notify"}))[0] == 429:
             with suppress(Overloaded):
-                self._database.run(lambda s: s.execute(delete(callback_challenge)))
+                self._database.run(lambda s: s.execute(delete(CallbackChallenge)))
         return got
 
     def close(self) -> None:

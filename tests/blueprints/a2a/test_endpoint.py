@@ -8,9 +8,10 @@ from dataclasses import replace
 import pytest
 from a2a.types import a2a_pb2
 from google.protobuf.json_format import ParseDict
+from sqlalchemy import update
 
+from restante.models.accounts import Tenant
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import tenant
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.a2a import HEADERS, A2AClient, build_message, build_request
@@ -119,7 +120,7 @@ def test_browser_login_for_a2a_needs_no_signature_and_keeps_its_audience(
     world: World, client: A2AClient, bob: Caller
 ) -> None:
     url = world.state.settings.public_url
-    world.state.database.run(lambda s: s.execute(tenant.update().values(require_signatures=True)))
+    world.state.database.run(lambda s: s.execute(update(Tenant).values(require_signatures=True)))
     assert problem(replace(client, caller=bob).post("ListTasks")) == (401, "signature-missing")
     form = {"grant_type": "client_credentials", "resource": f"{url}/a2a"}
     response = world.client.post("/oauth/token", data=form, auth=(bob.id, bob.secret))

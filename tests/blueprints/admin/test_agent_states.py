@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from restante.ids import Prefix, encode_id
 from restante.notifications.notify import Notification
-from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.support.administration import (
     audited,
     change,

@@ -14,8 +14,8 @@ from joserfc.jwk import OKPKey
 
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, ApprovedDevice, create_family
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 

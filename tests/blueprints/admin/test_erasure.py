@@ -11,11 +11,11 @@ from sqlalchemy import Engine, LargeBinary, String, select
 
 from blueprints.mcp.resources import PENDING_URI
 from restante.erasure import agents
+from restante.ids import Prefix, decode_id
+from restante.models import metadata
+from restante.models.base import TABLE_PREFIX
+from restante.models.inbox import InboxEvent
 from restante.quarantine.runner import BatchConflict, run_batch
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables import metadata
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.types import TABLE_PREFIX
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
 from tests.blueprints.support.administration import audited, change, faults, step
@@ -315,7 +315,7 @@ def test_counters_of_a_key_continue_after_its_only_event_is_erased(
     bob.publish(alice, ordering_key="k")
     first = claim_one(alice)
     erase(admin, first)
-    hashes = select(agent_inbox.c.key_hash)
+    hashes = select(InboxEvent.key_hash)
     assert world.state.database.run(lambda session: session.scalars(hashes).all()) == [None]
     bob.publish(alice, ordering_key="k")
     second = claim_one(alice)

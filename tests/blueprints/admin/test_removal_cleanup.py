@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from sqlalchemy import Table, func, select, update
 
+from restante.models.auth import Login, SigningKey
+from restante.models.callbacks import Callback, CallbackSecret
 from restante.permissions.roles import Role
-from restante.storage.tables.auth import refresh_family, signing_key
-from restante.storage.tables.webhooks import callback, callback_secret
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.administration import step
 from tests.blueprints.support.browser_logins import McpClient, register
@@ -33,14 +33,14 @@ def test_webhooks_and_signing_keys_of_a_removed_agent_are_pruned(
         registered(agent)
         assert agent.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
     step(admin, webhook_agent, "remove")
-    assert count_after_two_years(world, callback, callback_secret, signing_key) == [1, 1, 1]
+    assert count_after_two_years(
+        world, Callback.__table__, CallbackSecret.__table__, SigningKey.__table__
+    ) == [1, 1, 1]
 
 
 def test_signing_key_is_pruned_with_its_login(world: World, alice: Caller) -> None:
     McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world)).log_in(alice)
     assert alice.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
-    login_id = select(refresh_family.c.family_id).scalar_subquery()
-    world.state.database.run(
-        lambda s: s.execute(update(signing_key).values(credential_id=login_id))
-    )
-    assert count_after_two_years(world, refresh_family, signing_key) == [0, 0]
+    login_id = select(Login.family_id).scalar_subquery()
+    world.state.database.run(lambda s: s.execute(update(SigningKey).values(credential_id=login_id)))
+    assert count_after_two_years(world, Login.__table__, SigningKey.__table__) == [0, 0]

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
+from restante.models.sources import Source, SourceCount, SourceSecret
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante.sources.secrets import MAX_OLD_SECRETS
-from restante.storage.tables.sources import source, source_count, source_secret
 from restante_server.cli import doctor
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.administration import audited, faults
@@ -63,7 +63,10 @@ def test_create_update_and_delete_are_audited(world: World, alice: Caller, bob: 
     assert sender.call("DELETE").json == {"source_id": source_id, "status": "deleted"}
     for response in (sender.call("GET"), sender.call("DELETE"), sender.send(build_body(2))):
         assert problem(response) == (404, "not-found")
-    assert [read_rows(world, table) for table in (source, source_secret, source_count)] == [[]] * 3
+    assert [
+        read_rows(world, table)
+        for table in (Source.__table__, SourceSecret.__table__, SourceCount.__table__)
+    ] == [[]] * 3
     assert [entry for entry in audited(world, by=sender.admin) if entry[1] == source_id] == [
         ("source.create", source_id, "hooks, github, project main"),
         ("source.update", source_id, "name, ordering_key_pointer, types, secret"),
@@ -145,7 +148,7 @@ def test_recipients_must_have_the_project(world: World, alice: Caller) -> None:
 def test_secrets_are_encrypted_and_pruned(world: World) -> None:
     sender = create_sender(world)
     shown = [sender.update(secret=OTHER_SECRET), sender.admin.get("admin/sources").json]
-    stored = read_rows(world, source) + read_rows(world, source_secret)
+    stored = read_rows(world, Source.__table__) + read_rows(world, SourceSecret.__table__)
     assert "whsec_" not in repr([shown, [tuple(row) for row in stored]])
     world.pass_time(25 * 3600)
     assert make_job("pruner", world.state.database).run_once()["source_secret"] == 1
@@ -154,7 +157,7 @@ def test_secrets_are_encrypted_and_pruned(world: World) -> None:
 
 def test_secrets_survive_a_change_of_the_secret_key(world: World, database: TestDatabase) -> None:
     old = create_sender(world)
-    (column,) = (c for c in ENCRYPTED_COLUMNS if c.column is source_secret.c.secret_encrypted)
+    (column,) = (c for c in ENCRYPTED_COLUMNS if c.column is SourceSecret.secret_encrypted)
     with open_world(database.url, {"secret_key": NEW_KEY}, populate=False) as restarted:
         (finding,) = doctor.check_source_secrets(restarted.state.settings, database)
         assert (finding.subject, old.source_id in finding.message) == ("source_secrets", True)

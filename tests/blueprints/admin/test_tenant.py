@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from restante.storage.ids import Prefix, encode_id
+from restante.ids import Prefix, encode_id
 from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.world import Caller, World, verbs
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from restante.accounts.projects import load_projects
-from restante.storage.ids import Prefix, decode_id
+from restante.ids import Prefix, decode_id
 from tests.blueprints.support.administration import administrator, audited, change, faults
 from tests.blueprints.support.world import Caller, World
 

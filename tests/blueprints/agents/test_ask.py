@@ -8,10 +8,10 @@ import pytest
 
 from restante import lifecycle
 from restante.context import PAGE_BYTES
+from restante.ids import Prefix, parse_id
 from restante.inbox import timers
 from restante.inbox.timeline import MAX_TIMELINE_ENTRIES
 from restante.permissions.scopes import TenantScope
-from restante.storage.ids import Prefix, parse_id
 from tests.blueprints.support.administration import administrator, change, faults
 from tests.blueprints.support.asks import (
     QUESTION,

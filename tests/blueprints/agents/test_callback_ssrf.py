@@ -11,7 +11,7 @@ from sqlalchemy import delete
 
 from restante.egress.errors import FailureCause
 from restante.egress.policy import OwnHosts, Policy
-from restante.storage.tables.webhooks import callback_challenge
+from restante.models.callbacks import CallbackChallenge
 from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
 from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.test_vectors import CASES, LITERALS, OTHERS, answer_of, verdicts
@@ -53,7 +53,7 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
         assert not [a for one in answers for a in one if a in resp.text and a not in case["url"]]
     if callback_id is not None:
         assert agent.call("DELETE", f"A/callbacks/{callback_id}").status_code == 200
-    world.state.database.run(lambda s: s.execute(delete(callback_challenge)))
+    world.state.database.run(lambda s: s.execute(delete(CallbackChallenge)))
     return "allow" if resp.status_code == 201 else "reject", receiver.addresses
 
 

@@ -19,9 +19,9 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 from hypothesis.stateful import run_state_machine_as_test as run_machine
 from sqlalchemy import Engine, select
 
+from restante import models
+from restante.ids import Prefix, decode_id
 from restante.operations.restore import restore_inboxes, restore_memory
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.coordination import memory_entry
 from restante_agent.api_types.memory import MemoryEntry, MemoryWrite
 from restante_agent.client import Client
 from restante_agent.errors import ApiError, CursorGone, RestanteError
@@ -220,8 +220,9 @@ class MemorySyncMachine(RuleBasedStateMachine):
         keys = self.world.state.database.run(
             lambda s: (
                 s.execute(
-                    select(memory_entry.c.entry_key).where(
-                        memory_entry.c.agent_id == agent_id, memory_entry.c.deleted_at.is_(None)
+                    select(models.coordination.MemoryEntry.entry_key).where(
+                        models.coordination.MemoryEntry.agent_id == agent_id,
+                        models.coordination.MemoryEntry.deleted_at.is_(None),
                     )
                 )
                 .scalars()

@@ -10,9 +10,9 @@ import pytest
 from sqlalchemy import Executable, delete, func, insert, select, update
 from werkzeug.test import TestResponse
 
-from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
-from restante.storage.tables.auth import revoked_token
-from restante.storage.tables.notifications import subscribe_ticket
+from restante.models.accounts import Client, GrantedScope
+from restante.models.auth import Credential, RevokedToken, ServerKey
+from restante.models.notifications import SubscribeTicket
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
 
@@ -31,7 +31,7 @@ def open_stream(caller: Caller, query: str, **kwargs: Any) -> TestResponse:
 
 
 def count_tickets(world: World) -> int:
-    count = select(func.count()).select_from(subscribe_ticket)
+    count = select(func.count()).select_from(SubscribeTicket)
     return int(world.state.database.run(lambda s: s.execute(count).scalar_one()))
 
 
@@ -62,7 +62,7 @@ def test_ticket_opens_one_stream(world: World, alice: Caller) -> None:
 
 def test_only_the_ticket_hash_is_stored(world: World, alice: Caller) -> None:
     ticket = create_ticket(alice)
-    rows = world.state.database.run(lambda s: s.execute(select(subscribe_ticket)).all())
+    rows = world.state.database.run(lambda s: s.execute(select(SubscribeTicket.__table__)).all())
     assert len(rows) == 1
     assert ticket not in repr(rows)
     assert ticket.removeprefix("rstt_").encode() not in rows[0].ticket_hash
@@ -167,13 +167,13 @@ def test_ticket_is_invalid_once_its_token_loses_access(
     claims = world.state.authenticator.identify(alice.token).claims
     now = datetime(2030, 1, 1)
     statement: dict[str, Executable] = {
-        "disabled": update(principal).values(status="disabled"),
-        "credential": update(credential).values(revoked_at=now),
-        "token": insert(revoked_token).values(
+        "disabled": update(Client).values(status="disabled"),
+        "credential": update(Credential).values(revoked_at=now),
+        "token": insert(RevokedToken).values(
             principal_id=claims.principal_id, token_id=claims.token_id, expires_at=now
         ),
-        "grant": delete(granted_scope),
-        "key": delete(server_key),
+        "grant": delete(GrantedScope),
+        "key": delete(ServerKey),
     }
     withdraw(world, statement[what])
     response = open_stream(alice, f"ticket={ticket}")

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from sqlalchemy import delete
 
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import GrantedScope
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import granted_scope
 from tests.blueprints.support.bad_tokens import bad_credentials, remove_key
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import (
@@ -127,9 +127,7 @@ def test_every_route_rejects_tokens_whose_grants_were_removed(
     world: World, home: Resources
 ) -> None:
     for caller, prefix in ((home.agent, Prefix.AGENT), (home.admin_service, Prefix.SERVICE)):
-        gone = delete(granted_scope).where(
-            granted_scope.c.principal_id == decode_id(prefix, caller.id)
-        )
+        gone = delete(GrantedScope).where(GrantedScope.principal_id == decode_id(prefix, caller.id))
         world.state.database.run(lambda s, gone=gone: s.execute(gone))
     watch = ChangeWatcher(world)
     for route in routes(world.app):

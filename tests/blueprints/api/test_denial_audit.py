@@ -12,7 +12,7 @@ from restante.audit.chain import PLATFORM_CHAIN_ID
 from restante.audit.entries import Action
 from restante.audit.repeats import MAX_ANONYMOUS_ENTRIES
 from restante.errors import Overloaded
-from restante.storage.tables.audit import audit_entry
+from restante.models.audit import AuditEntry
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.audit import verify
@@ -27,11 +27,9 @@ def end_window(world: World) -> None:
 
 def load_entries(world: World, action: Action = Action.REQUEST_REFUSE) -> list[Any]:
     """Return the audit entries of one action, oldest first."""
-    found = select(audit_entry).where(audit_entry.c.action == action.value)
+    found = select(AuditEntry.__table__).where(AuditEntry.action == action.value)
     assert world.state.database.run(verify) is None
-    return world.state.database.run(
-        lambda s: list(s.execute(found.order_by(audit_entry.c.at)).all())
-    )
+    return world.state.database.run(lambda s: list(s.execute(found.order_by(AuditEntry.at)).all()))
 
 
 def status_with_token(world: World, token: str, address: str = "192.0.2.1") -> int:

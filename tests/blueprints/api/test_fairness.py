@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from blueprints.agents import claim
 from blueprints.api.admission import SETTLEMENT_ENDPOINTS
+from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.append import lock_inboxes
+from restante.models.inbox import OrderingKey
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.semaphore import FairSemaphore, Owner
-from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.inbox import ordering_key
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
 from testkit.waiting import PATIENCE_SECONDS, wait_until
@@ -192,7 +192,7 @@ def test_requests_that_wait_for_an_inbox_hold_no_turn_and_share_a_connection(
 
     def send_while_locked(session: Session) -> list[Future[Any]]:
         lock_inboxes(session, {decode_id(Prefix.AGENT, alice.id)})
-        session.execute(select(ordering_key).with_for_update())
+        session.execute(select(OrderingKey.__table__).with_for_update())
         sent = []
         for number in range(count):
             sent.append(threads.submit(send, number))

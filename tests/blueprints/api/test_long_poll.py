@@ -10,16 +10,17 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from sqlalchemy import update
+from sqlalchemy import delete, update
 from sqlalchemy.pool import QueuePool
 from werkzeug.test import TestResponse
 
 from blueprints.api import long_polling
+from restante.ids import Prefix, decode_id
 from restante.inbox import read
 from restante.inbox.leasing import claim
+from restante.models.accounts import GrantedScope
+from restante.models.auth import Credential
 from restante.notifications.hub import Subscription
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import credential, granted_scope
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -218,9 +219,9 @@ def test_revoked_credential_ends_long_poll_with_401(
     raw = decode_id(Prefix.AGENT, alice.id)
     world.state.database.run(
         lambda s: s.execute(
-            update(credential)
-            .where(credential.c.principal_id == raw)
-            .values(revoked_at=credential.c.created_at)
+            update(Credential)
+            .where(Credential.principal_id == raw)
+            .values(revoked_at=Credential.created_at)
         )
     )
     response = call.result(timeout=PATIENCE_SECONDS)
@@ -233,7 +234,7 @@ def test_removed_grant_ends_long_poll_with_401(
     call = start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
     world.state.database.run(
-        lambda s: s.execute(granted_scope.delete().where(granted_scope.c.principal_id == raw))
+        lambda s: s.execute(delete(GrantedScope).where(GrantedScope.principal_id == raw))
     )
     response = call.result(timeout=PATIENCE_SECONDS)
     assert (response.status_code, response.json["type"]) == (401, "/problems/unauthenticated")

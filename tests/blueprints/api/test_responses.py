@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import EventConverter
 from restante import __version__
 from restante.errors import Overloaded, RestanteError
-from restante.session import Session
 from tests.blueprints.support.world import Caller, World
 
 

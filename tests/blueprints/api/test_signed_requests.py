@@ -10,15 +10,16 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519
+from sqlalchemy import update
 
 from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries
 from restante.auth.signatures.signing_keys import SigningKeys
+from restante.models.accounts import Tenant
+from restante.models.auth import Credential
 from restante.operations import incarnation
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import credential
-from restante.storage.tables.accounts import tenant as tenants
 from testkit.signer import Signer, public_jwk
 from tests.blueprints.support.signed_requests import (
     AUTHORITY,
@@ -43,9 +44,7 @@ def signer(alice: Caller) -> Signer:
 
 def require(world: World, *, wanted: bool = True) -> None:
     """Set whether tenants require signatures."""
-    world.state.database.run(
-        lambda s: s.execute(tenants.update().values(require_signatures=wanted))
-    )
+    world.state.database.run(lambda s: s.execute(update(Tenant).values(require_signatures=wanted)))
 
 
 def test_signed_requests_with_body_or_query_are_accepted(alice: Caller, signer: Signer) -> None:
@@ -172,8 +171,8 @@ def test_revoking_a_credential_revokes_its_signing_keys(
     assert signed(other, signer, "GET", "A/inbox/stats").status_code == 200
 
     def revoke(session: Any) -> None:
-        mine = credential.c.secret_hash == sha256(alice.secret.encode()).digest()
-        session.execute(credential.update().where(mine).values(revoked_at=database_now(session)))
+        mine = Credential.secret_hash == sha256(alice.secret.encode()).digest()
+        session.execute(update(Credential).where(mine).values(revoked_at=database_now(session)))
 
     world.state.database.run(revoke)
     assert status_and_slug(signed(other, signer, "GET", "A/inbox/stats")) == (

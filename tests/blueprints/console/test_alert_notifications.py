@@ -9,12 +9,12 @@ import pytest
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
+from restante.ids import Prefix, decode_id
 from restante.member_notifications.items import list_alert_items
+from restante.models.types import not_null
 from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.types import not_null
 from tests.blueprints.console.support.browser import make_operator, signed_in
 from tests.blueprints.console.support.publishing import make_schedule
 from tests.blueprints.console.test_ending_logins import add_login

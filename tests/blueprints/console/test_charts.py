@@ -7,10 +7,10 @@ import re
 import pytest
 
 from blueprints.console.filters import format_seconds
+from restante.ids import Prefix, decode_id
 from restante.notifications.presence import Activity, write_presence
 from restante.reporting.stats.drain import DrainEstimate, Trend
 from restante.reporting.stats.series import RANGES
-from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World

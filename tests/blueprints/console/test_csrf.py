@@ -11,8 +11,8 @@ from werkzeug.routing import Rule
 
 from blueprints.api.auth import get_access
 from restante.auth.login.links import LinkPurpose, create_link
+from restante.models import metadata
 from restante.permissions.roles import Role, role_allows
-from restante.storage.tables import metadata
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

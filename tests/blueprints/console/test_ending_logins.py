@@ -6,18 +6,18 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from restante.accounts.revocation import mark_revoked
 from restante.auth.audiences import Audience
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.accounts import Client
+from restante.models.auth import Credential, Login
+from restante.models.types import not_null
 from restante.operations.restore import end_logins
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import refresh_family
-from restante.storage.types import not_null
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.test_outages import list_alerts
 from tests.blueprints.console.test_overview import alert_titles
@@ -42,7 +42,7 @@ def add_login(
         tenant_id = world.tenants[tenant]
         login = ApprovedDevice(agent_id, tenant_id, "client", (), host=host, audience=audience)
         family_id = create_family(session, login, now=now - timedelta(days=age_days)).family_id
-        statement = update(refresh_family).filter_by(family_id=family_id)
+        statement = update(Login).filter_by(family_id=family_id)
         session.execute(statement.values(refreshed_at=now - timedelta(days=idle_days)))
         return family_id
 
@@ -88,12 +88,12 @@ def test_only_a_new_login_of_the_same_device_replaces_one(
 def test_revoked_logins_and_inactive_agents_have_no_alert(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    is_login = credential.c.credential_id == add_login(world, bob, 84, 0)
+    is_login = Credential.credential_id == add_login(world, bob, 84, 0)
     add_login(world, alice, 84, 0)
     assert list_alerts(world) == ["2 logins end within 7 days"]
     world.state.database.run(lambda s: mark_revoked(s, is_login, database_now(s)))
     assert list_alerts(world) == [ALERT]
-    world.state.database.run(lambda s: s.execute(update(principal).values(status="disabled")))
+    world.state.database.run(lambda s: s.execute(update(Client).values(status="disabled")))
     assert list_alerts(world) == []
 
 

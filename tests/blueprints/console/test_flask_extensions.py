@@ -11,11 +11,11 @@ import flask_login
 import pytest
 from flask import has_app_context
 from sqlalchemy import event
+from sqlalchemy.orm import Session
 
 from blueprints import console
 from blueprints.console.login import account
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante.storage.transaction import RetryTransaction, retry_count
 from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in

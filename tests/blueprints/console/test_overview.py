@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
+from restante.models.accounts import Client
 from restante.permissions.roles import Role
 from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import principal
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
@@ -93,7 +93,7 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     database = world.state.database
-    limit = update(principal).where(principal.c.name == "bob").values(max_pending=MIN_GROWTH + 20)
+    limit = update(Client).where(Client.name == "bob").values(max_pending=MIN_GROWTH + 20)
     database.run(lambda s: s.execute(limit))
     alice.publish(bob)
     bob.claim(limit=1, lease_seconds=30)

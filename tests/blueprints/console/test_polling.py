@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from restante.context import SessionTimeouts
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.support.world import Caller, World

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from sqlalchemy import update
 from werkzeug.test import TestResponse
 
+from restante.models.accounts import Tenant
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import tenant
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register
@@ -72,7 +73,7 @@ def test_only_a_browser_login_frees_an_agent_from_signing(
 ) -> None:
     earlier = replace(alice, token=request_token(alice, resource).json["access_token"])
     assert mcp.send(earlier, "tools/list").status_code == 200
-    world.state.database.run(lambda s: s.execute(tenant.update().values(require_signatures=True)))
+    world.state.database.run(lambda s: s.execute(update(Tenant).values(require_signatures=True)))
     for caller in (alice, earlier):
         assert problem(mcp.send(caller, "tools/list")) == (401, "signature-missing")
     response = request_token(alice, resource)

@@ -21,7 +21,7 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.storage.ids import Prefix, encode_id
+from restante.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY

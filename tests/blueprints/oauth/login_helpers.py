@@ -19,9 +19,9 @@ from restante.auth.oauth.device_flow import (
     start_device_login,
 )
 from restante.auth.oauth.refresh_tokens import LoginGrant, RefreshTokens, rotate_refresh_token
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.audit import audit_entry
 
 if TYPE_CHECKING:
     from tests.blueprints.oauth.conftest import Server, Tenant
@@ -93,5 +93,5 @@ class Login:
         return found.refresh_token
 
     def audited(self, action: str) -> int:
-        query = select(func.count()).where(audit_entry.c.action == action)
+        query = select(func.count()).where(AuditEntry.action == action)
         return self.run(lambda s: s.execute(query).scalar_one())

@@ -8,16 +8,17 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from sqlalchemy import select
+from sqlalchemy import select, update
 from werkzeug.test import TestResponse
 
 from restante.accounts.approved_logins import revoke_approved_logins
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.login_clients import delete_registered_client
+from restante.models.accounts import Client
+from restante.models.auth import AuthorizationCode
+from restante.models.members import Member
 from restante.operations.restore import end_logins
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import operator, principal
-from restante.storage.tables.auth import authorization_code
 from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register
@@ -49,7 +50,7 @@ def test_rejected_redemption_changes_nothing(
     world: World, client: McpClient, alice: Caller
 ) -> None:
     code = client.approve(alice)
-    rows = world.state.database.run(lambda s: s.execute(select(authorization_code)).all())
+    rows = world.state.database.run(lambda s: s.execute(select(AuthorizationCode.__table__)).all())
     assert code not in repr(rows)
     attempts: list[dict[str, Any]] = [
         *({"code_verifier": verifier} for verifier in ("w" * 43, "é", None)),
@@ -85,9 +86,9 @@ def test_code_stops_working(world: World, client: McpClient, alice: Caller, caus
     if cause == "expired":
         world.pass_time(300)
     elif cause == "agent disabled":
-        run(lambda s: s.execute(principal.update().values(status="disabled")))
+        run(lambda s: s.execute(update(Client).values(status="disabled")))
     elif cause == "approver removed":
-        approver = run(lambda s: s.execute(select(operator.c.operator_id)).scalar_one())
+        approver = run(lambda s: s.execute(select(Member.operator_id)).scalar_one())
         run(lambda s: revoke_approved_logins(s, approver, audit=IN_PROCESS))
     else:
         run(end_logins)

@@ -10,7 +10,7 @@ from werkzeug.test import TestResponse
 
 from restante.auth.denials import MAX_DEVICE_LOGINS, MAX_INVALID_GRANTS
 from restante.auth.oauth.device_flow import ANY_AGENT
-from restante.storage.tables.audit import audit_entry
+from restante.models.audit import AuditEntry
 from tests.blueprints.oauth.conftest import ISSUER, Server, basic, public_id
 from tests.blueprints.oauth.login_helpers import Login
 
@@ -62,12 +62,12 @@ def error(response: TestResponse) -> tuple[int, str]:
 def audited(login: Login, action: str) -> list[tuple[str, str | None, str | None, str]]:
     """Return (actor kind, actor id, target, reason) of an action's entries, oldest first."""
     wanted = select(
-        audit_entry.c.actor_kind,
-        audit_entry.c.actor_id,
-        audit_entry.c.target,
-        audit_entry.c.reason,
-    ).where(audit_entry.c.action == action)
-    rows = login.run(lambda s: s.execute(wanted.order_by(audit_entry.c.at)).all())
+        AuditEntry.actor_kind,
+        AuditEntry.actor_id,
+        AuditEntry.target,
+        AuditEntry.reason,
+    ).where(AuditEntry.action == action)
+    rows = login.run(lambda s: s.execute(wanted.order_by(AuditEntry.at)).all())
     return [tuple(row) for row in rows]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.storage.tables.accounts import server_key
+from restante.models.auth import ServerKey
 from tests.blueprints.oauth.conftest import Server, make_app
 
 
@@ -15,7 +15,7 @@ def test_all_workers_share_one_signing_key(server: Server) -> None:
 def test_private_keys_are_encrypted_in_the_database(server: Server) -> None:
     public = server.client.get("/oauth/jwks.json").json["keys"][0]
     with server.database.engine.connect() as connection:
-        row = connection.execute(server_key.select()).one()
+        row = connection.execute(ServerKey.__table__.select()).one()
     assert row.kid == public["kid"]
     assert b'"d"' not in row.private_encrypted
     assert b"OKP" not in row.private_encrypted

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-from sqlalchemy import insert, select
+from sqlalchemy import delete, insert, select, update
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.auth.authenticator import reauthorize_streams
@@ -13,11 +13,11 @@ from restante.auth.oauth.device_approval import find_device_request
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, start_device_login
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, AgentDisabled, LoginGrant
 from restante.errors import RateLimited
+from restante.models.accounts import Client, GrantedScope
+from restante.models.auth import RefreshToken, RevokedToken
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import granted_scope, principal
-from restante.storage.tables.auth import refresh_token, revoked_token
 from tests.blueprints.oauth.login_helpers import Login, make_approver
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
@@ -103,24 +103,24 @@ def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> N
 
 def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> None:
     first = login.log_in("agent:p1:read agent:p1:claim agent:p1:publish").refresh_token
-    mine = granted_scope.c.principal_id == login.bob.id
-    one = granted_scope.delete().where(mine, granted_scope.c.scope == "agent:p1:claim")
+    mine = GrantedScope.principal_id == login.bob.id
+    one = delete(GrantedScope).where(mine, GrantedScope.scope == "agent:p1:claim")
     login.run(lambda s: s.execute(one))
     with pytest.raises(InvalidScope):  # this does not consume the token
         login.refresh(first, "agent:p1:claim")
     left = login.refresh(first)
     assert left
     assert set(map(str, left.scopes)) == {"agent:p1:publish", "agent:p1:read"}
-    login.run(lambda s: s.execute(granted_scope.delete().where(mine)))
+    login.run(lambda s: s.execute(delete(GrantedScope).where(mine)))
     assert login.refresh(left.refresh_token) is None
     assert login.audited("token.refuse") == 1
 
 
 def test_refresh_fails_for_a_disabled_agent_or_expired_family(login: Login) -> None:
     first = login.log_in().refresh_token
-    kept = login.run(lambda s: s.execute(select(refresh_token)).all())
+    kept = login.run(lambda s: s.execute(select(RefreshToken.__table__)).all())
     assert first not in str(kept)
-    disabled = principal.update().where(principal.c.principal_id == login.bob.id)
+    disabled = update(Client).where(Client.principal_id == login.bob.id)
     login.run(lambda s: s.execute(disabled.values(status="disabled")))
     with pytest.raises(AgentDisabled):
         login.refresh(first)
@@ -139,7 +139,7 @@ def test_revoking_an_access_token_leaves_others_valid(login: Login) -> None:
     server = login.server
     one, other = server.token(login.bob), server.token(login.bob)
     claims = [server.state.authenticator.identify(token).claims for token in (one, other)]
-    row = insert(revoked_token).values(
+    row = insert(RevokedToken).values(
         principal_id=login.bob.id,
         token_id=claims[0].token_id,
         expires_at=login.run(database_now) + timedelta(seconds=600),

@@ -15,8 +15,8 @@ from werkzeug.test import TestResponse
 
 from restante.auth.oauth import login_clients
 from restante.auth.oauth.assertions import ASSERTION_TYPE
+from restante.models.auth import OAuthClient
 from restante.permissions.roles import Role
-from restante.storage.tables.auth import oauth_client
 from tests.blueprints.console.login.test_consent import DOCUMENT, DOCUMENT_URL
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.test_headers import parse_csp
@@ -54,7 +54,7 @@ def connect(browser: Browser, **fields: Any) -> McpClient:
 
 
 def list_ids(world: World) -> set[str]:
-    return world.state.database.run(lambda s: set(s.scalars(select(oauth_client.c.client_id))))
+    return world.state.database.run(lambda s: set(s.scalars(select(OAuthClient.client_id))))
 
 
 def build_key_set(key: Any) -> dict[str, Any]:
@@ -159,7 +159,7 @@ def test_secret_protects_a_login_but_grants_nothing(
     assert response.headers["Cache-Control"] == "no-store"
     client, secret = McpClient(browser, response.json["client_id"]), response.json["client_secret"]
     run, basic = world.state.database.run, (client.id, secret)
-    assert secret not in repr(run(lambda s: s.execute(select(oauth_client)).all()))
+    assert secret not in repr(run(lambda s: s.execute(select(OAuthClient.__table__)).all()))
     assert run(lambda s: login_clients.find_registered_client_by_name(s, "A")) is None
     for path in ("token", "introspect", "device_authorization"):
         form = {"grant_type": "client_credentials", "token": alice.token}

@@ -19,12 +19,12 @@ from restante.auth.login.links import (
 from restante.auth.login.sessions import resume_session
 from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
+from restante.ids import new_id
+from restante.models.members import OidcTransaction
+from restante.models.notifications import SubscribeTicket
 from restante.operations.restore import EndedLogins, end_logins
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import oidc_transaction
-from restante.storage.tables.notifications import subscribe_ticket
 from tests.blueprints.oauth.login_helpers import Login
 
 
@@ -75,7 +75,7 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
     def fill(session: Any) -> None:
         now = database_now(session)
         session.execute(
-            insert(subscribe_ticket).values(
+            insert(SubscribeTicket).values(
                 ticket_hash=bytes(32),
                 recipient_id=login.bob.id,
                 credential_id=new_id(),
@@ -88,7 +88,7 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
             )
         )
         session.execute(
-            insert(oidc_transaction).values(
+            insert(OidcTransaction).values(
                 state_hash=bytes(32),
                 browser_hash=bytes(32),
                 nonce_hash=bytes(32),
@@ -101,6 +101,6 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
 
     login.run(fill)
     login.run(end_logins)
-    for table in (subscribe_ticket, oidc_transaction):
+    for table in (SubscribeTicket.__table__, OidcTransaction.__table__):
         counted = select(func.count()).select_from(table)
         assert login.run(lambda s, c=counted: s.execute(c).scalar()) == 0

@@ -10,8 +10,9 @@ from sqlalchemy.sql import Executable
 from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import remove_server_key
+from restante.models.accounts import Client, GrantedScope
+from restante.models.auth import Credential, ServerKey
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
@@ -32,7 +33,7 @@ def create_agent_with_token(server: Server) -> tuple[object, str]:
 
 def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Server) -> None:
     bob, token = create_agent_with_token(server)
-    grant = insert(granted_scope).values(principal_id=bob.id, scope="agent:p1:publish")
+    grant = insert(GrantedScope).values(principal_id=bob.id, scope="agent:p1:publish")
     server.database.run(lambda s: s.execute(grant))
     newer = server.token(bob, scope="agent:p1:publish")
     assert server.call(newer).json["scopes"] == ["agent:p1:publish"]
@@ -43,30 +44,30 @@ def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Serv
 
 def test_disabled_agent_is_rejected_until_enabled(server: Server) -> None:
     bob, token = create_agent_with_token(server)
-    change(server, update(principal).values(status="disabled"))
+    change(server, update(Client).values(status="disabled"))
     assert server.call(token).status_code == 401
     assert server.ask(bob).status_code == 401
-    change(server, update(principal).values(status="active"))
+    change(server, update(Client).values(status="active"))
     assert server.call(token).status_code == 200
 
 
 def test_removed_agent_is_rejected(server: Server) -> None:
     _, token = create_agent_with_token(server)
-    change(server, delete(principal))
+    change(server, delete(Client))
     assert server.call(token).status_code == 401
 
 
 def test_revoked_credential_invalidates_its_tokens(server: Server) -> None:
     bob, token = create_agent_with_token(server)
     now = server.database.run(database_now)
-    change(server, update(credential).values(revoked_at=now))
+    change(server, update(Credential).values(revoked_at=now))
     assert server.call(token).status_code == 401
     assert server.ask(bob).status_code == 401
 
 
 def test_removed_grant_is_dropped_from_existing_tokens(server: Server) -> None:
     _, token = create_agent_with_token(server)
-    change(server, delete(granted_scope).where(granted_scope.c.scope == "agent:*:claim"))
+    change(server, delete(GrantedScope).where(GrantedScope.scope == "agent:*:claim"))
     assert server.call(token).json["scopes"] == ["agent:p1:read"]
 
 
@@ -74,7 +75,7 @@ def test_existing_token_does_not_gain_later_grants(server: Server) -> None:
     bob, token = create_agent_with_token(server)
     change(
         server,
-        granted_scope.insert().values(principal_id=bob.id, scope="agent:p1:publish"),
+        insert(GrantedScope).values(principal_id=bob.id, scope="agent:p1:publish"),
     )
     assert server.call(token).json["scopes"] == ["agent:p1:claim", "agent:p1:read"]
 
@@ -82,7 +83,7 @@ def test_existing_token_does_not_gain_later_grants(server: Server) -> None:
 def test_removed_signing_key_invalidates_its_tokens(server: Server) -> None:
     """This includes tokens that are already cached."""
     _, token = create_agent_with_token(server)
-    change(server, delete(server_key))
+    change(server, delete(ServerKey))
     assert server.call(token).status_code == 401
 
 

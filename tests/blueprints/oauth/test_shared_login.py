@@ -12,11 +12,11 @@ from pathlib import Path
 from threading import Thread
 
 import pytest
-from sqlalchemy import func, select
+from sqlalchemy import func, select, update
 from werkzeug.serving import make_server
 
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.auth import refresh_token
+from restante.models.accounts import Client
+from restante.models.auth import RefreshToken
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from testkit.processes import die_with_parent
 from tests.blueprints.oauth.conftest import public_id
@@ -83,7 +83,7 @@ class SharedLogin:
         return [process.stdout.readline().strip() for process in asked if process.stdout]
 
     def spent(self) -> int:
-        query = select(func.count()).where(refresh_token.c.used_at.is_not(None))
+        query = select(func.count()).where(RefreshToken.used_at.is_not(None))
         return int(self.login.run(lambda s: s.execute(query).scalar_one()))
 
 
@@ -164,9 +164,9 @@ def test_login_survives_a_crash_before_the_new_token_is_stored(shared: SharedLog
 
 def test_login_works_again_after_the_agent_is_enabled(shared: SharedLogin) -> None:
     process = shared.start("fresh")
-    shared.login.run(lambda s: s.execute(principal.update().values(status="disabled")))
+    shared.login.run(lambda s: s.execute(update(Client).values(status="disabled")))
     assert shared.ask(process)[0].startswith("OAuthError: The agent is disabled.")
-    shared.login.run(lambda s: s.execute(principal.update().values(status="active")))
+    shared.login.run(lambda s: s.execute(update(Client).values(status="active")))
     shared.pass_time(600)
     assert shared.ask(process) == ["200"]
 

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from sqlalchemy import Table, func, select
 
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.coordination import (
-    assignment,
-    assignment_event,
-    assignment_routing,
-    assignment_sticky,
+from restante.ids import Prefix, decode_id
+from restante.models.coordination import (
+    Assignment,
+    AssignmentEvent,
+    AssignmentRouting,
+    AssignmentSticky,
 )
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.world import Caller, World, verbs
@@ -46,7 +46,7 @@ def test_payload_is_dropped_when_the_assignment_ends(
 
     def kept(made: dict[str, Any]) -> bytes:
         assignment_id = decode_id(Prefix.ASSIGNMENT, made["assignment_id"])
-        query = select(assignment.c.payload).where(assignment.c.assignment_id == assignment_id)
+        query = select(Assignment.payload).where(Assignment.assignment_id == assignment_id)
         found: bytes = world.state.database.run(lambda s: s.execute(query).scalar())
         return found
 
@@ -69,7 +69,7 @@ def test_finished_assignment_is_pruned_after_event_retention(
     for days, kept in ((29, 2), (2, 1)):
         world.pass_time(days * 86_400)
         make_job("pruner", world.state.database).run_once()
-        for table in (assignment, assignment_event, assignment_routing):
+        for table in (Assignment.__table__, AssignmentEvent.__table__, AssignmentRouting.__table__):
             assert count_rows(world, table) == kept
 
 
@@ -78,7 +78,7 @@ def test_sticky_key_is_pruned_after_90_days(world: World, one: Caller, producer:
     for days, kept in ((89, 1), (2, 0)):
         world.pass_time(days * 86_400)
         make_job("pruner", world.state.database).run_once()
-        assert count_rows(world, assignment_sticky) == kept
+        assert count_rows(world, AssignmentSticky.__table__) == kept
 
 
 def test_cancel_scope_does_not_reveal_the_result(

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id
 from restante.inbox import message, producer_of, publish
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.api.test_validation import JSON, pointers
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job

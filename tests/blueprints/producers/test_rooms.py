@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy import delete
 
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import GrantedScope
 from restante.operations.restore import restore_rooms
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import granted_scope
 from testkit.factories import set_rules
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
@@ -196,9 +197,7 @@ def test_member_without_project_access_does_not_block_posts(
     world: World, alice: Caller, bob: Caller, carol: Caller
 ) -> None:
     room = make_room(alice, bob, carol)
-    lost = granted_scope.delete().where(
-        granted_scope.c.principal_id == decode_id(Prefix.AGENT, bob.id)
-    )
+    lost = delete(GrantedScope).where(GrantedScope.principal_id == decode_id(Prefix.AGENT, bob.id))
     world.state.database.run(lambda s: s.execute(lost))
     post(alice, room)
     assert len(carol.claim()) == 1

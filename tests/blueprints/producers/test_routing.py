@@ -5,16 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy import update
 
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import principal
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import Client
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, verbs
 
 
 def set_agent(world: World, agent: Caller, **columns: Any) -> None:
     id_ = decode_id(Prefix.AGENT, agent.id)
-    changed = principal.update().where(principal.c.principal_id == id_).values(columns)
+    changed = update(Client).where(Client.principal_id == id_).values(columns)
     world.state.database.run(lambda s: s.execute(changed))
 
 

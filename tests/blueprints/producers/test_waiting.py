@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from sqlalchemy import func, select
 
+from restante.ids import Prefix, decode_id
 from restante.inbox import retention, timers
+from restante.models.notifications import Notification
 from restante.notifications.notify import OUTCOME
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.notifications import notification
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.waits import Waits, replace_waits
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -40,7 +40,7 @@ def run_later(world: World, seconds: float, agent: Caller, *jobs: Callable[..., 
 
 
 def count_outcome_notifications(world: World) -> int:
-    query = select(func.count()).where(notification.c.project_id == OUTCOME)
+    query = select(func.count()).where(Notification.project_id == OUTCOME)
     return int(world.state.database.run(lambda s: s.execute(query).scalar_one()))
 
 

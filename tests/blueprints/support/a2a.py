@@ -13,8 +13,8 @@ from google.protobuf.json_format import ParseDict
 from sqlalchemy import update
 from werkzeug.test import TestResponse
 
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import principal
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import Client
 from tests.blueprints.support.world import Caller, World
 
 Json = dict[str, Any]
@@ -31,8 +31,8 @@ _RESULT_TYPES = {
 
 def turn_on_a2a(world: World, agent: Caller) -> None:
     """Give an agent an A2A endpoint."""
-    is_agent = principal.c.principal_id == decode_id(Prefix.AGENT, agent.id)
-    statement = update(principal).where(is_agent).values(a2a=True)
+    is_agent = Client.principal_id == decode_id(Prefix.AGENT, agent.id)
+    statement = update(Client).where(is_agent).values(a2a=True)
     world.state.database.run(lambda session: session.execute(statement))
 
 

@@ -9,13 +9,13 @@ from itertools import cycle
 from typing import Any
 
 from orjson import Fragment, dumps
+from sqlalchemy.orm import Session
 from werkzeug.test import TestResponse
 
 from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Role, role_allows
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources

@@ -9,13 +9,14 @@ from datetime import timedelta
 from typing import Any
 
 from joserfc.jwk import OKPKey
+from sqlalchemy import delete, insert
 
 from restante.audit.entries import IN_PROCESS
 from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import remove_server_key
+from restante.ids import Prefix, decode_id, encode_id
+from restante.models.auth import Credential
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.tables.accounts import credential
 from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.forged_tokens import encode, header_of, payload_of, sign_token
 from tests.blueprints.support.world import Caller, World
@@ -102,11 +103,13 @@ def token_with_revoked_credential(world: World, who: Caller) -> str:
 
     def revoke(session: Any) -> bytes:
         connection = session.connection()
-        row = connection.execute(credential.select().where(credential.c.credential_id == raw)).one()
+        row = connection.execute(
+            Credential.__table__.select().where(Credential.credential_id == raw)
+        ).one()
         now = database_now(session) - timedelta(seconds=1)
         other = {**row._mapping, "credential_id": bytes(16), "revoked_at": now}
-        connection.execute(credential.delete().where(credential.c.credential_id == bytes(16)))
-        connection.execute(credential.insert().values(other))
+        connection.execute(delete(Credential).where(Credential.credential_id == bytes(16)))
+        connection.execute(insert(Credential).values(other))
         return bytes(16)
 
     other = encode_id(Prefix.KEY, world.state.database.run(revoke))

@@ -12,7 +12,7 @@ from typing import Any
 
 from sqlalchemy import Engine, delete, insert, text
 
-from restante.storage.tables import metadata
+from restante.models import metadata
 from restante.storage.transaction import Database
 from testkit.waiting import wait_until
 from tests.restante.snapshot import Rows, changed_rows

@@ -7,9 +7,9 @@ from datetime import datetime
 
 from sqlalchemy import update
 
+from restante.ids import Prefix, decode_id
 from restante.inbox import retention
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.inbox import agent_inbox
+from restante.models.inbox import InboxEvent
 from tests.blueprints.support.a2a import turn_on_a2a
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
 from tests.blueprints.support.route_requests import (
@@ -41,8 +41,8 @@ def expire_by_retention(world: World, agent: Caller) -> None:
     """Backdate all events in an agent's inbox and run retention on it."""
     recipient_id = decode_id(Prefix.AGENT, agent.id) or b""
     backdate = (
-        update(agent_inbox)
-        .where(agent_inbox.c.recipient_id == recipient_id)
+        update(InboxEvent)
+        .where(InboxEvent.recipient_id == recipient_id)
         .values(available_at=datetime(2000, 1, 1))
     )
     run = world.state.database.run

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import func, select
 
-from restante.storage.tables.audit import audit_entry
+from restante.models.audit import AuditEntry
 from tests.blueprints.support.world import World
 from tests.restante.snapshot import Rows, changed_rows, snapshot
 
@@ -45,7 +45,7 @@ class ChangeWatcher:
 
     def _entries(self) -> int:
         count: int = self.world.state.database.run(
-            lambda s: s.execute(select(func.count()).select_from(audit_entry)).scalar()
+            lambda s: s.execute(select(func.count()).select_from(AuditEntry)).scalar()
         )
         return count
 

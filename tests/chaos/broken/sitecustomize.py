@@ -73,8 +73,9 @@ def late_oldest_cursor(jobs: Any) -> None:
     def archive_inbox(job: Any, recipient_id: bytes) -> tuple[int, bool]:
         from sqlalchemy import select, update  # noqa: PLC0415 - not before the server wants it
 
-        from restante.storage.tables.inbox import inbox  # noqa: PLC0415 - likewise
+        from restante.models.inbox import Inbox  # noqa: PLC0415 - likewise
 
+        inbox = Inbox.__table__
         of_it = inbox.c.recipient_id == recipient_id
 
         def purge(session: Any) -> tuple[int | None, int]:

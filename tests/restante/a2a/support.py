@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import orjson
+from sqlalchemy.orm import Session
 
 from restante.a2a import views
 from restante.a2a.agents import Channel
@@ -14,7 +15,6 @@ from restante.a2a.progress import cancel_task
 from restante.a2a.send import send_message
 from restante.a2a.tasks import Task, find_open_events, find_task
 from restante.permissions.principal import Principal
-from restante.session import Session
 from restante_server.engine_context import FOLLOWERS
 from testkit.factories import AgentInbox
 from tests.blueprints.support.a2a import Json, build_message, get_state

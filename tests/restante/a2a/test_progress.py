@@ -13,11 +13,11 @@ from restante.a2a import progress, views
 from restante.a2a.errors import TaskNotCancelable, TaskNotFound, UnsupportedOperation
 from restante.a2a.retention import prune_tasks
 from restante.a2a.tasks import KEPT_RETRY_ENTRIES
+from restante.ids import Prefix, encode_id
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
+from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
 from testkit.factories import AgentInbox, make_tenant, pass_time, set_rules
 from tests.blueprints.support.a2a import get_state, get_text
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
@@ -252,7 +252,7 @@ def test_only_idle_tasks_are_pruned_after_the_retention_period(
     inbox.retain()
     pass_time(inbox.database, days=32)
     assert inbox.run(prune_tasks) == 1
-    for table in (a2a_task, a2a_entry, a2a_message):
+    for table in (A2ATask.__table__, A2AEntry.__table__, A2AMessage.__table__):
         count = select(func.count()).select_from(table)
         assert inbox.run(lambda s, count=count: s.execute(count).scalar()) == 0
 

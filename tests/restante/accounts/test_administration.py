@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.operators import Administrator
@@ -21,10 +22,9 @@ from restante.accounts.tenants import change_settings, create_tenant, read_setti
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.errors import RestanteError
+from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied, Role, SudoRequired
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
 from tests.support.databases import TestDatabase
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")

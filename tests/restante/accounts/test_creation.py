@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select
+from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import authenticate_client
@@ -15,10 +16,10 @@ from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant
 from restante.errors import NotFound, ValidationFailed
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.accounts import credential, granted_scope, principal
-from restante.storage.tables.inbox import inbox
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.accounts import Client, GrantedScope
+from restante.models.auth import Credential
+from restante.models.inbox import Inbox
 from tests.support.databases import TestDatabase
 
 
@@ -34,7 +35,7 @@ def tenant_id(database: TestDatabase) -> bytes:
 
 def refusal(database: TestDatabase, work: Callable[[Session], Any]) -> dict[str, str]:
     """Return the single validation error that `work` raises, and check that nothing was stored."""
-    tables = (principal, granted_scope, credential, inbox)
+    tables = (Client.__table__, GrantedScope.__table__, Credential.__table__, Inbox.__table__)
 
     def rows() -> list[list[Any]]:
         return database.run(lambda s: [list(s.execute(select(t))) for t in tables])
@@ -96,14 +97,14 @@ def test_new_agent_has_empty_inbox_with_unique_epoch(
     created = [
         database.run(lambda s, name=name: create_agent(s, tenant_id, name=name)) for name in "ab"
     ]
-    rows = database.run(lambda s: list(s.execute(select(inbox))))
+    rows = database.run(lambda s: list(s.execute(select(Inbox.__table__))))
     assert {row.recipient_id for row in rows} == {agent.id for agent in created}
     assert len({row.epoch for row in rows}) == 2
     assert {(row.head, row.oldest_cursor, row.tenant_id) for row in rows} == {(0, 0, tenant_id)}
     service = database.run(
         lambda s: create_service(s, tenant_id, name="s", scopes=["tenant:audit:read"])
     )
-    inboxes = database.run(lambda s: list(s.execute(select(inbox.c.recipient_id))))
+    inboxes = database.run(lambda s: list(s.execute(select(Inbox.recipient_id))))
     assert service.id not in {row.recipient_id for row in inboxes}
 
 
@@ -154,7 +155,7 @@ def test_secret_is_hashed_and_returned_once(database: TestDatabase, tenant_id: b
     agent = database.run(lambda s: create_agent(s, tenant_id, name="bob"))
     assert agent.client_secret not in repr(agent)
     assert len(agent.client_secret) > 40
-    rows = database.run(lambda s: list(s.execute(select(credential))))
+    rows = database.run(lambda s: list(s.execute(select(Credential.__table__))))
     assert agent.client_secret not in str(rows)
     client_id = encode_id(Prefix.AGENT, agent.id)
     client = database.run(lambda s: authenticate_client(s, client_id, agent.client_secret))

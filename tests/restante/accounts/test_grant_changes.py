@@ -15,10 +15,10 @@ from restante.accounts.grants import (
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound, ValidationFailed
+from restante.ids import Prefix, encode_id
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import PermissionDenied, Role, SudoRequired
 from restante.permissions.scopes import ScopeAction, parse_scopes
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.audit import audit_entry
 from testkit.factories import AgentInbox, Tenant, make_tenant
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), request_id="r1")
@@ -43,8 +43,8 @@ def grants_of(inbox: AgentInbox) -> list[str]:
 
 
 def reasons(inbox: AgentInbox) -> list[str]:
-    query = select(audit_entry.c.reason).where(audit_entry.c.chain_id == inbox.tenant.id)
-    rows = inbox.run(lambda s: s.execute(query.order_by(audit_entry.c.number)).all())
+    query = select(AuditEntry.reason).where(AuditEntry.chain_id == inbox.tenant.id)
+    rows = inbox.run(lambda s: s.execute(query.order_by(AuditEntry.number)).all())
     return [row.reason for row in rows]
 
 

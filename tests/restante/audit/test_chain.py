@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 from sqlalchemy import event, select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.agents import create_agent
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import create_project
@@ -27,9 +29,7 @@ from restante.audit.entries import (
 )
 from restante.audit.listing import list_entries, read_entry
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.audit import audit_entry
+from restante.ids import Prefix, encode_id, new_id
 from testkit.factories import Tenant
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
@@ -45,9 +45,13 @@ def add(database: TestDatabase, *reasons: str, tenant_id: bytes | None = TENANT)
 
 
 def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
-    query = select(audit_entry).where(audit_entry.c.chain_id == chain_id)
+    query = select(models.audit.AuditEntry.__table__).where(
+        models.audit.AuditEntry.chain_id == chain_id
+    )
     return database.run(
-        lambda s: s.connection().execute(query.order_by(audit_entry.c.number)).mappings().all()
+        lambda s: (
+            s.connection().execute(query.order_by(models.audit.AuditEntry.number)).mappings().all()
+        )
     )
 
 
@@ -199,7 +203,9 @@ def test_entry_is_read_with_its_chain_position(database: TestDatabase) -> None:
     assert (found.before, found.after) == (oldest.entry_id, None)
     database.run(
         lambda s: s.connection().execute(
-            update(audit_entry).where(audit_entry.c.number == 2).values(reason="another")
+            update(models.audit.AuditEntry)
+            .where(models.audit.AuditEntry.number == 2)
+            .values(reason="another")
         )
     )
     assert not database.run(lambda s: read_entry(s, TENANT, newest.entry_id)).intact

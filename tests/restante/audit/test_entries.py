@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from restante import models
 from restante.audit.entries import (
     REMOVED,
     Action,
@@ -13,7 +14,6 @@ from restante.audit.entries import (
     AuditEntry,
     AuditOutcome,
 )
-from restante.storage.tables.audit import audit_entry
 
 SECRETS = (
     ("rst_ZFq8QyH2cX1v9m3J0aVwE7", "ZFq8QyH2cX1v9m3J0aVwE7"),
@@ -62,6 +62,6 @@ def test_plain_text_is_unchanged() -> None:
 
 
 def test_actions_fit_their_column() -> None:
-    assert all(a.isascii() and len(a) <= audit_entry.c.action.type.length for a in Action)
-    assert all(len(k) <= audit_entry.c.actor_kind.type.length for k in ActorKind)
-    assert all(len(o) <= audit_entry.c.outcome.type.length for o in AuditOutcome)
+    assert all(a.isascii() and len(a) <= models.audit.AuditEntry.action.type.length for a in Action)
+    assert all(len(k) <= models.audit.AuditEntry.actor_kind.type.length for k in ActorKind)
+    assert all(len(o) <= models.audit.AuditEntry.outcome.type.length for o in AuditOutcome)

@@ -6,15 +6,15 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.verify import ChainBreak, VerificationProgress, begin_chain, verify_batch
-from restante.session import Session
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.audit import audit_chain, audit_entry
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.audit import AuditChain, AuditEntry
 from tests.restante.audit.test_chain import TENANT, add, rows
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
@@ -30,11 +30,11 @@ def change_and_rehash(session: Session) -> None:
 
 
 def remove_one(session: Session) -> None:
-    session.execute(delete(audit_entry).where(*_is(3)))
+    session.execute(delete(AuditEntry).where(*_is(3)))
 
 
 def remove_the_last(session: Session) -> None:
-    session.execute(delete(audit_entry).where(*_is(5)))
+    session.execute(delete(AuditEntry).where(*_is(5)))
 
 
 def exchange_two(session: Session) -> None:
@@ -48,40 +48,40 @@ def insert_one(session: Session) -> None:
         _update(session, old, number=old + 1)
     row |= {"number": 4, "entry_id": new_id(), "previous_hash": row["entry_hash"]}
     row["entry_hash"] = entry_hash(row)
-    session.execute(audit_entry.insert().values(row))
+    session.execute(insert(AuditEntry).values(row))
 
 
 def add_at_the_end(session: Session) -> None:
     row = dict(session.execute(_third()).mappings().one())
     row |= {"number": 6, "entry_id": new_id()}
-    session.execute(audit_entry.insert().values(row | {"entry_hash": entry_hash(row)}))
+    session.execute(insert(AuditEntry).values(row | {"entry_hash": entry_hash(row)}))
 
 
 def append_valid_entry(session: Session) -> None:
     connection = session.connection()
-    row = dict(connection.execute(select(audit_entry).where(*_is(5))).mappings().one())
+    row = dict(connection.execute(select(AuditEntry.__table__).where(*_is(5))).mappings().one())
     row |= {"number": 6, "entry_id": new_id(), "previous_hash": row["entry_hash"]}
-    connection.execute(audit_entry.insert().values(row | {"entry_hash": entry_hash(row)}))
+    connection.execute(insert(AuditEntry).values(row | {"entry_hash": entry_hash(row)}))
 
 
 def remove_the_end(session: Session) -> None:
-    session.execute(delete(audit_chain).where(audit_chain.c.chain_id == TENANT))
+    session.execute(delete(AuditChain).where(AuditChain.chain_id == TENANT))
 
 
 def remove_the_beginning(session: Session) -> None:
-    session.execute(delete(audit_entry).where(*_is(1)))
+    session.execute(delete(AuditEntry).where(*_is(1)))
 
 
 def _is(number: int) -> tuple[Any, ...]:
-    return audit_entry.c.chain_id == TENANT, audit_entry.c.number == number
+    return AuditEntry.chain_id == TENANT, AuditEntry.number == number
 
 
 def _third() -> Any:
-    return select(audit_entry).where(*_is(3))
+    return select(AuditEntry.__table__).where(*_is(3))
 
 
 def _update(session: Session, where: int, **values: Any) -> None:
-    session.execute(update(audit_entry).where(*_is(where)).values(**values))
+    session.execute(update(AuditEntry).where(*_is(where)).values(**values))
 
 
 @pytest.mark.parametrize(
@@ -139,8 +139,8 @@ def test_single_chain_can_be_verified(database: TestDatabase) -> None:
     add(database, *"de", tenant_id=foreign)
     database.run(
         lambda s: s.execute(
-            update(audit_entry)
-            .where(audit_entry.c.chain_id == foreign, audit_entry.c.number == 1)
+            update(AuditEntry)
+            .where(AuditEntry.chain_id == foreign, AuditEntry.number == 1)
             .values(reason="another")
         )
     )
@@ -162,7 +162,7 @@ def test_deleted_chain_is_detected(database: TestDatabase, whose: str) -> None:
     chain_id = tenant.id if whose == "tenant" else PLATFORM_CHAIN_ID
 
     def remove(session: Session) -> None:
-        for table in (audit_entry, audit_chain):
+        for table in (AuditEntry.__table__, AuditChain.__table__):
             session.execute(delete(table).where(table.c.chain_id == chain_id))
 
     database.run(remove)

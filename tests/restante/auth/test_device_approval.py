@@ -30,8 +30,8 @@ from restante.auth.oauth.device_flow import (
 )
 from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.errors import NotFound, RateLimited
+from restante.ids import Prefix, encode_id, new_id
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, encode_id, new_id
 from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase

@@ -25,10 +25,10 @@ from restante.auth.server_keys import (
 from restante.context import KeySchedule
 from restante.crypto import DecryptionFailed
 from restante.errors import NotFound
+from restante.models.audit import AuditEntry
+from restante.models.auth import ServerKey
 from restante.operations import incarnation
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import server_key
-from restante.storage.tables.audit import audit_entry
 from restante_server.jobs.base import JobGroup
 from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
@@ -68,7 +68,7 @@ def remove_key(database: TestDatabase, kid: str) -> RotationResult:
 
 
 def audited(database: TestDatabase) -> list[tuple[str, str]]:
-    query = select(audit_entry.c.action, audit_entry.c.target).order_by(audit_entry.c.number)
+    query = select(AuditEntry.action, AuditEntry.target).order_by(AuditEntry.number)
     return [(row.action, row.target) for row in database.run(lambda s: s.execute(query).all())]
 
 
@@ -101,7 +101,7 @@ def test_expired_keys_are_pruned(database: TestDatabase, keys: TokenKeys) -> Non
     assert pruner.run_once()["server_key"] == 1
     pass_time(database, days=400)
     assert pruner.run_once()["server_key"] == 0
-    kids = database.run(lambda s: s.execute(select(server_key.c.kid)).scalars().all())
+    kids = database.run(lambda s: s.execute(select(ServerKey.kid)).scalars().all())
     assert kids == [new]
     assert signing_kid(database, keys) == new
 
@@ -235,6 +235,6 @@ def test_other_purpose_keys_rotate_and_verify_no_tokens(
 
 
 def test_private_key_decrypts_only_for_its_purpose(database: TestDatabase, keys: TokenKeys) -> None:
-    row = database.run(lambda s: s.execute(select(server_key)).one())
+    row = database.run(lambda s: s.execute(select(ServerKey.__table__)).one())
     with pytest.raises(DecryptionFailed):
         ServerKeys(SECRETS, KeyPurpose.WEBHOOK)._encryptor.decrypt(row.private_encrypted, row.kid)

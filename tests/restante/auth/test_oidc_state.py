@@ -28,9 +28,9 @@ from restante.auth.login.oidc_users import (
 )
 from restante.auth.login.sessions import resume_session
 from restante.crypto import Encryptor
+from restante.ids import Prefix, encode_id
+from restante.models.members import Member, OidcTransaction
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import oidc_transaction, operator
 from testkit.factories import Tenant
 from testkit.serving import SECRET_KEY
 from tests.races.players import Player
@@ -77,7 +77,7 @@ def test_login_state_is_single_use_browser_bound_and_expires(database: TestDatab
 
 def test_stored_login_state_contains_no_usable_secret(database: TestDatabase) -> None:
     ticket = start_login(database)
-    row = database.run(lambda s: s.execute(select(oidc_transaction)).one())
+    row = database.run(lambda s: s.execute(select(OidcTransaction.__table__)).one())
     stored = b"".join(value for value in row if isinstance(value, bytes))
     for secret in (ticket.state, ticket.nonce, ticket.verifier, BROWSER):
         assert secret.encode() not in stored
@@ -198,5 +198,5 @@ def test_groups_create_update_and_lock_out_operators(
     assert isinstance(changed, list)
     assert [(item.id, item.role) for item in changed] == [(created[0].id, Role.TENANT_ADMIN)]
     assert come("others") is UnknownUserReason.NO_GROUP
-    count = database.run(lambda s: len(s.execute(select(operator)).all()))
+    count = database.run(lambda s: len(s.execute(select(Member.__table__)).all()))
     assert count == 1

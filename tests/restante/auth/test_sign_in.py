@@ -36,9 +36,9 @@ from restante.auth.login.sessions import (
     revoke_session,
 )
 from restante.errors import NotFound, RateLimited, ValidationFailed
+from restante.ids import new_id
+from restante.models.members import MemberSession, SignInLink
 from restante.permissions.roles import Role
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import operator_session, sign_in_link
 from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
@@ -116,8 +116,8 @@ def test_secrets_are_stored_as_hashes(database: TestDatabase, operator: Operator
     token = signed_in(database, operator)
     hashes = database.run(
         lambda s: [
-            *s.execute(select(sign_in_link.c.link_hash)).scalars(),
-            *s.execute(select(operator_session.c.token_hash)).scalars(),
+            *s.execute(select(SignInLink.link_hash)).scalars(),
+            *s.execute(select(MemberSession.token_hash)).scalars(),
         ]
     )
     assert {hashlib.sha256(text.encode()).digest() for text in (secret, token)} <= set(hashes)
@@ -188,7 +188,7 @@ def test_last_seen_is_written_once_a_minute(database: TestDatabase, operator: Op
     token = signed_in(database, operator)
 
     def seen() -> object:
-        return database.run(lambda s: s.execute(select(operator_session.c.seen_at)).scalar_one())
+        return database.run(lambda s: s.execute(select(MemberSession.seen_at)).scalar_one())
 
     first = seen()
     later(database, seconds=50)

@@ -12,12 +12,12 @@ from restante.accounts.enrollment import AuthenticatedClient
 from restante.auth.access_tokens import verify
 from restante.auth.server_keys import TokenKeys
 from restante.crypto import DecryptionFailed
+from restante.ids import new_id
+from restante.models.auth import ServerKey
 from restante.operations import incarnation
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import server_key
 from tests.support.databases import TestDatabase
 
 ISSUER = "https://mail.example"
@@ -31,7 +31,7 @@ def test_concurrent_workers_create_one_key(database: TestDatabase) -> None:
     workers = [TokenKeys(ISSUER, [SECRET]) for _ in range(6)]
     with ThreadPoolExecutor(6) as pool:
         issued = list(pool.map(lambda w: database.run(lambda s: w.issue(s, CLIENT, [])), workers))
-    (row,) = database.run(lambda s: s.execute(select(server_key)).all())
+    (row,) = database.run(lambda s: s.execute(select(ServerKey.__table__)).all())
     keys = database.run(TokenKeys(ISSUER, [SECRET]).load_public_keys)
     assert list(keys) == [row.kid]
     assert len({token.access_token for token in issued}) == 6
@@ -55,7 +55,7 @@ def test_changed_secret_key_needs_the_previous_key(database: TestDatabase) -> No
     with pytest.raises(DecryptionFailed, match="RESTANTE_SECRET_KEY_PREVIOUS"):
         database.run(TokenKeys(ISSUER, [OTHER]).ensure_signing_key)
     database.run(TokenKeys(ISSUER, [OTHER, SECRET]).ensure_signing_key)
-    rows = database.run(lambda s: s.execute(select(server_key)).all())
+    rows = database.run(lambda s: s.execute(select(ServerKey.__table__)).all())
     assert len(rows) == 1
 
 

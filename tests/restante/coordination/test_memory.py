@@ -24,7 +24,7 @@ from restante.errors import (
     VersionConflict,
 )
 from restante.inbox.publishing import publish
-from restante.storage.tables.coordination import agent_memory, memory_entry
+from restante.models.coordination import AgentMemory, MemoryEntry
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
@@ -51,7 +51,7 @@ def inbox(tenant: Tenant) -> AgentInbox:
 
 
 def rows(inbox: AgentInbox) -> int:
-    counted = select(func.count()).select_from(memory_entry)
+    counted = select(func.count()).select_from(MemoryEntry)
     return inbox.run(lambda session: session.execute(counted).scalar_one())
 
 
@@ -279,7 +279,7 @@ def test_write_to_an_inaccessible_agent_raises_not_found(inbox: AgentInbox, tena
             with pytest.raises(NotFound):
                 put(other, "k", by=writer, expect=version(9))
     assert get(foreign, "k").version == 1
-    query = select(func.count()).select_from(agent_memory)
+    query = select(func.count()).select_from(AgentMemory)
     assert inbox.run(lambda s: s.execute(query).scalar_one()) == 2
 
 
@@ -293,5 +293,5 @@ def test_read_requires_scope_for_the_project(inbox: AgentInbox) -> None:
 def test_entry_records_its_writer(inbox: AgentInbox, tenant: Tenant) -> None:
     service = make_memory_service(tenant)
     write(inbox, "k", Put(b"1"), by=service)
-    row = inbox.run(lambda s: s.execute(select(memory_entry)).one())
+    row = inbox.run(lambda s: s.execute(select(MemoryEntry.__table__)).one())
     assert (row.writer, row.entry_key, row.value_bytes) == (service.public_id, "k", 1)

@@ -8,10 +8,10 @@ from sqlalchemy import select, update
 from restante.coordination import memory_changes
 from restante.coordination.memory_changes import advance_oldest_revision, delete_tombstones
 from restante.errors import CursorGone, InsufficientScope
+from restante.models.coordination import AgentMemory
 from restante.operations.restore import restore_memory
 from restante.permissions.scopes import ScopeAction
 from restante.storage.numbering import SKIP_SIZE
-from restante.storage.tables.coordination import agent_memory
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
@@ -201,11 +201,11 @@ def test_restoring_a_backup_twice_does_not_reuse_versions(
     if restored:  # the backup was made after another restore
         restore(inbox)
         pass_time(inbox.database, 1)
-    rows = inbox.run(lambda s: s.execute(select(agent_memory)).mappings().all())
+    rows = inbox.run(lambda s: s.execute(select(AgentMemory.__table__)).mappings().all())
     restore(inbox)
     first = put(inbox, "b").version
     # the backup again, a second later
-    inbox.run(lambda s: s.execute(update(agent_memory).values(dict(rows[0]))))
+    inbox.run(lambda s: s.execute(update(AgentMemory).values(dict(rows[0]))))
     pass_time(inbox.database, 1)
     restore(inbox)
     with pytest.raises(CursorGone):

@@ -18,11 +18,11 @@ from restante.errors import (
     TurnConflict,
     VersionConflict,
 )
+from restante.ids import new_id
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
-from restante.storage.ids import new_id
 from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.coordination.memory_helpers import (
     get,

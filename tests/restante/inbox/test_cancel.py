@@ -6,12 +6,12 @@ import pytest
 from sqlalchemy import select
 
 from restante.errors import EventFinal, InsufficientScope, NotFound
+from restante.ids import new_id
 from restante.inbox.cancel import withdraw
 from restante.lifecycle import State
+from restante.models.inbox import EventFailure
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.storage.ids import new_id
-from restante.storage.tables.quarantine import event_failure
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
@@ -75,7 +75,7 @@ def test_cancel_removes_the_event_from_quarantine(
     inbox.cancel(events_by_state["quarantined"])
     error = inbox.read(events_by_state["quarantined"])["last_error"]
     assert error["code"] == "boom"
-    lies_there = select(event_failure.c.event_id).where(event_failure.c.quarantined_at.is_not(None))
+    lies_there = select(EventFailure.event_id).where(EventFailure.quarantined_at.is_not(None))
     assert inbox.run(lambda s: s.execute(lies_there).all()) == []
     with pytest.raises(Exception, match="not in quarantine"):
         inbox.redrive(events_by_state["quarantined"])

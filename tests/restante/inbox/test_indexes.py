@@ -10,8 +10,8 @@ from sqlalchemy import func, select, text
 
 from restante.inbox import indexes
 from restante.lifecycle import State
+from restante.models.inbox import LeaseEntry, QueueEntry, TimerEntry
 from restante.storage.statements import MAX_DELETE_KEYS
-from restante.storage.tables.inbox import lease_entry, queue_entry, timer_entry
 from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase
 
@@ -23,7 +23,7 @@ def count_entries(database: TestDatabase) -> list[int]:
     with database.engine.connect() as connection:
         return [
             connection.execute(select(func.count()).select_from(table)).scalar_one()
-            for table in (queue_entry, lease_entry, timer_entry)
+            for table in (QueueEntry.__table__, LeaseEntry.__table__, TimerEntry.__table__)
         ]
 
 
@@ -70,7 +70,9 @@ def test_delete_from_a_tiny_table_does_not_wait_for_neighbouring_rows(
     holder, deleter = database.new_session(), database.new_session()
     try:
         holder.connection().execute(
-            text(f"ANALYZE TABLE {queue_entry}, {lease_entry}, {timer_entry}")
+            text(
+                f"ANALYZE TABLE {QueueEntry.__table__}, {LeaseEntry.__table__}, {TimerEntry.__table__}"
+            )
         ).all()
         for event in others:
             indexes.delete_entries(holder, [event])

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import InsufficientScope, NotFound
+from restante.ids import new_id
 from restante.permissions.scopes import ScopeAction
-from restante.storage.ids import new_id
 from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
 

@@ -3,16 +3,16 @@ from __future__ import annotations
 import orjson
 import pytest
 from sqlalchemy import insert, update
+from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES
 from restante.errors import CursorGone
+from restante.ids import new_id
 from restante.inbox import read, timers
 from restante.lifecycle import State
-from restante.session import Session
+from restante.models.inbox import Inbox
+from restante.models.notifications import Node, OpenStream
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.inbox import inbox as inbox_table
-from restante.storage.tables.notifications import node, open_stream
 from testkit.factories import AgentInbox, pass_time
 from tests.restante.snapshot import unchanged
 
@@ -170,7 +170,7 @@ def test_retention_during_a_read_is_detected(
         chosen = choose(session, *rest)
         if not raised:
             raised.append(True)
-            session.execute(update(inbox_table).values(oldest_cursor=2))
+            session.execute(update(Inbox).values(oldest_cursor=2))
         return chosen
 
     monkeypatch.setattr(read, "_scan_page", and_then)
@@ -199,9 +199,9 @@ def test_poll_interval_grows_when_idle_and_ignores_streams(inbox: AgentInbox) ->
 
     def stream(session: Session) -> None:
         here, now = new_id(), database_now(session)
-        session.execute(insert(node), {"node_id": here, "seen_at": now})
+        session.execute(insert(Node), {"node_id": here, "seen_at": now})
         row = {"stream_id": new_id(), "recipient_id": inbox.id, "node_id": here, "opened_at": now}
-        session.execute(insert(open_stream), row)
+        session.execute(insert(OpenStream), row)
 
     inbox.publish()
     assert within(1000, 1000)

@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.context import EngineContext, context
 from restante.errors import EventFinal
@@ -22,7 +23,6 @@ from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, settle_one
 from restante.lifecycle import State
 from restante.quarantine import redrive
-from restante.session import Session
 from testkit.factories import AgentInbox, Event, pass_time
 
 Change = Callable[[Session], Any]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import orjson
 import pytest
 
+from restante.ids import Prefix, encode_id
 from restante.lifecycle import State
-from restante.storage.ids import Prefix, encode_id
 from testkit.factories import AgentInbox, Tenant, pass_time
 
 ALL = frozenset({"quarantined", "expired", "cancelled"})

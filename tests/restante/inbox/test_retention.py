@@ -7,6 +7,7 @@ from sqlalchemy import select
 
 from restante.accounts.suspension import set_suspended
 from restante.audit.entries import IN_PROCESS
+from restante.ids import new_id
 from restante.inbox import retention
 from restante.inbox.retention import (
     advance_oldest_cursor,
@@ -16,14 +17,13 @@ from restante.inbox.retention import (
     prune_scheduled,
 )
 from restante.lifecycle import State
-from restante.storage.ids import new_id
-from restante.storage.tables.inbox import archived_event, event_content
+from restante.models.inbox import ArchivedEvent, EventContent
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 
 def archived(inbox: AgentInbox) -> dict[bytes, object]:
-    rows = inbox.run(lambda s: s.execute(select(archived_event)).all())
+    rows = inbox.run(lambda s: s.execute(select(ArchivedEvent.__table__)).all())
     return {row.event_id: row for row in rows}
 
 
@@ -71,7 +71,7 @@ def test_old_events_are_archived_unless_quarantined(inbox: AgentInbox) -> None:
     assert (rows[done].result, rows[done].claim_generation) == (b'{"r":1}', 1)
     assert (oldest_cursor(inbox), inbox.state(kept)) == (6, State.QUARANTINED)
     assert inbox.take_one().id == fresh
-    numbers = select(event_content.c.sequence_number).order_by(event_content.c.sequence_number)
+    numbers = select(EventContent.sequence_number).order_by(EventContent.sequence_number)
     assert inbox.run(lambda s: s.execute(numbers).scalars().all()) == [1, 7]
 
 

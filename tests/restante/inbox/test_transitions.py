@@ -23,12 +23,11 @@ from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.operator_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import FINAL_STATUSES, MAX_ASKS, STATUS_BY_STATE, State, Status, Trigger
+from restante.models.coordination import Assignment
+from restante.models.inbox import EventFailure, InboxEvent
+from restante.models.notifications import Notification
 from restante.permissions.principal import PrincipalKind
 from restante.storage.clock import database_now
-from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.notifications import notification
-from restante.storage.tables.quarantine import event_failure
 from testkit.entries import find_wrong_entries
 from testkit.factories import AgentInbox, Event, Tenant, pass_time
 from tests.races.verbs import asking
@@ -74,7 +73,7 @@ class PlainEvent:
         return self.inbox.run(lambda session: session.scalars(query).all())
 
     def set_columns(self, **columns: Any) -> None:
-        statement = update(agent_inbox).filter_by(event_id=self.id).values(columns)
+        statement = update(InboxEvent).filter_by(event_id=self.id).values(columns)
         self.inbox.run(lambda session: session.execute(statement))
 
     def check(self, target: Status) -> None:
@@ -111,7 +110,7 @@ class AwaitedEvent(PlainEvent):
         return event_id
 
     def check(self, target: Status) -> None:
-        woken = self.read(select(notification.c.recipient_id).filter_by(recipient_id=self.id))
+        woken = self.read(select(Notification.recipient_id).filter_by(recipient_id=self.id))
         assert len(woken) == self.had_ended + (target in ENDED)
 
 
@@ -157,9 +156,7 @@ class AssignmentEvent(PlainEvent):
     def publish(self) -> bytes:
         request = AssignmentRequest(project="p", payload=b"{}", candidates=(self.inbox.id,))
         self.assignment_id = self.inbox.run(lambda s: assign(s, self.producer.agent, request))
-        return self.read(select(assignment.c.event_id).filter_by(assignment_id=self.assignment_id))[
-            0
-        ]
+        return self.read(select(Assignment.event_id).filter_by(assignment_id=self.assignment_id))[0]
 
     def check(self, target: Status) -> None:
         expected = target if target in FINAL_STATUSES else "assigned"
@@ -168,7 +165,7 @@ class AssignmentEvent(PlainEvent):
         ) and self.trigger is not Trigger.ERASE
         if has_failed or self.trigger is Trigger.REMOVE:
             expected = "unroutable"
-        query = select(assignment.c.state).filter_by(assignment_id=self.assignment_id)
+        query = select(Assignment.state).filter_by(assignment_id=self.assignment_id)
         assert self.read(query) == [expected]
 
 
@@ -278,7 +275,7 @@ def check_derived_rows(event: PlainEvent, target: Status) -> None:
     stored = event.inbox.run(lambda session: rows.find_event(session, event.id))
     assert STATUS_BY_STATE[stored.state] is target
     assert event.inbox.run(lambda session: find_wrong_entries(session.connection())) == []
-    since = event.read(select(event_failure.c.quarantined_at).filter_by(event_id=event.id))
+    since = event.read(select(EventFailure.quarantined_at).filter_by(event_id=event.id))
     assert any(since) is (target is Status.QUARANTINED)
 
 

@@ -19,15 +19,15 @@ from restante.member_notifications.channels import Channel, find_channel, save_c
 from restante.member_notifications.history import FORGET_SECONDS, MAX_WAITS
 from restante.member_notifications.messages import build_message
 from restante.member_notifications.notifier import Attempt, MemberNotifier
+from restante.models.members import MemberChannel
+from restante.models.types import not_null
 from restante.operations.clock_repair import reset_column
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from restante.reporting.attention import ALERT_KINDS
 from restante.storage.clock import database_now
-from restante.storage.tables.accounts import member_channel
 from restante.storage.tenant_status import TenantStatus
-from restante.storage.types import not_null
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from testkit.factories import make_tenant, pass_time
 from testkit.serving import SECRET_KEY
@@ -319,7 +319,7 @@ def test_new_secret_key_works_after_reencryption(team: Team) -> None:
     team.restart("new-key")
     team.notifier.send(team.start_attempt())
     assert team.channel.error == "The server's secret key has changed. Save the URL again."
-    (column,) = (item for item in ENCRYPTED_COLUMNS if item.column.table is member_channel)
+    (column,) = (item for item in ENCRYPTED_COLUMNS if item.column.table is MemberChannel.__table__)
     team.database.run(lambda s: reencrypt_batch(s, column, secret_keys=["new-key", SECRET_KEY]))
     team.run()
     assert team.receiver.titles == [ONE_QUESTION]
@@ -328,7 +328,7 @@ def test_new_secret_key_works_after_reencryption(team: Team) -> None:
 def test_checks_resume_after_the_clock_was_ahead(team: Team) -> None:
     team.run(1, seconds=86_400)
     pass_time(team.database, -86_400)
-    team.database.run(lambda s: reset_column(s, member_channel.c.due_at))
+    team.database.run(lambda s: reset_column(s, MemberChannel.due_at))
     team.quarantine()
     team.run()
     assert team.receiver.titles == [ONE_ALERT]

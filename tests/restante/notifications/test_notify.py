@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 from sqlalchemy import func, select
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.inbox.publishing.publish import publish
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
-from restante.session import Session
-from restante.storage.tables.notifications import notification
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
@@ -22,7 +22,7 @@ def hub(database: TestDatabase) -> Hub:
 
 
 def wakes(database: TestDatabase) -> int:
-    count = select(func.count()).select_from(notification)
+    count = select(func.count()).select_from(models.notifications.Notification)
     return database.run(lambda session: session.execute(count).scalar_one())
 
 

@@ -6,13 +6,13 @@ from typing import Any
 
 from sqlalchemy import select
 
+from restante.models.inbox import Presence
 from restante.notifications.presence import (
     MAX_ROWS,
     WRITE_INTERVAL_SECONDS,
     PresenceBuffer,
     write_presence,
 )
-from restante.storage.tables.inbox import presence
 from testkit.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
 
@@ -27,7 +27,7 @@ class Clock:
 
 
 def row(database: TestDatabase, recipient_id: bytes) -> Any:
-    statement = select(presence).where(presence.c.recipient_id == recipient_id)
+    statement = select(Presence.__table__).where(Presence.recipient_id == recipient_id)
     return database.run(lambda session: session.execute(statement).one())
 
 

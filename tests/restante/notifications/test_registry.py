@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import select
 
+from restante.ids import new_id
+from restante.models.notifications import Node, OpenStream
 from restante.notifications import registry
 from restante.notifications.registry import StreamRegistration
-from restante.storage.ids import new_id
-from restante.storage.tables.notifications import node, open_stream
 from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
 
@@ -24,7 +24,7 @@ def write(
 
 def rows(database: TestDatabase) -> dict[bytes, bytes]:
     """Stream id → node id."""
-    found = select(open_stream.c.stream_id, open_stream.c.node_id)
+    found = select(OpenStream.stream_id, OpenStream.node_id)
     return {row.stream_id: row.node_id for row in database.run(lambda s: s.execute(found).all())}
 
 
@@ -73,7 +73,7 @@ def test_node_is_pruned_after_a_silent_minute(database: TestDatabase) -> None:
     pass_time(database, 30)
     assert database.run(registry.prune_nodes) == 1
     assert set(rows(database).values()) == {THERE}
-    left = database.run(lambda s: s.execute(select(node.c.node_id)).scalars().all())
+    left = database.run(lambda s: s.execute(select(Node.node_id)).scalars().all())
     assert left == [THERE]
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import event
 
+from restante.ids import new_id
 from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_inboxes
-from restante.storage.ids import new_id
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 

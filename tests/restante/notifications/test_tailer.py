@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import delete, insert
 
+from restante import models
 from restante.notifications.notify import Notification
 from restante.notifications.tailer import (
     GAP_TIMEOUT_SECONDS,
@@ -14,7 +15,6 @@ from restante.notifications.tailer import (
     NotificationPruner,
     Tailer,
 )
-from restante.storage.tables.notifications import notification
 from tests.support.databases import TestDatabase
 
 ME, P = b"m" * 16, b"p" * 16
@@ -41,13 +41,15 @@ def drop_deleted_rows(database: TestDatabase) -> None:
     """
     if database.dialect == "mysql":
         with database.engine.begin() as connection:
-            connection.exec_driver_sql(f"TRUNCATE TABLE {notification.name}")
+            connection.exec_driver_sql(
+                f"TRUNCATE TABLE {models.notifications.Notification.__tablename__}"
+            )
 
 
 def put(database: TestDatabase, *ids: int) -> None:
     """Insert notification rows with these IDs, using each ID as the head."""
     rows = [{"notification_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]
-    database.run(lambda session: session.execute(insert(notification), rows))
+    database.run(lambda session: session.execute(insert(models.notifications.Notification), rows))
 
 
 def read(database: TestDatabase, tailer: Tailer) -> list[int | None]:
@@ -106,7 +108,7 @@ def test_row_of_a_long_transaction_is_found_at_its_commit(
     read(database, tailer)
     with database.engine.begin() as application:
         row = {"notification_id": 2, "recipient_id": ME, "project_id": P, "head": 2}
-        application.execute(insert(notification), row)
+        application.execute(insert(models.notifications.Notification), row)
         put(database, 4, 5)
         assert read(database, tailer) == [4, 5]
         for _ in range(2):
@@ -154,7 +156,7 @@ def test_restarted_id_sequence_is_followed(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1000)
     read(database, tailer)
-    database.run(lambda session: session.execute(delete(notification)))
+    database.run(lambda session: session.execute(delete(models.notifications.Notification)))
     put(database, 3)
     assert read(database, tailer) == []
     put(database, 4)
@@ -165,7 +167,7 @@ def test_unknown_head_stays_none(database: TestDatabase) -> None:
     tailer = Tailer()
     database.run(tailer.read)
     row = {"recipient_id": ME, "project_id": P, "head": None}
-    database.run(lambda session: session.execute(insert(notification), row))
+    database.run(lambda session: session.execute(insert(models.notifications.Notification), row))
     assert tailer.advance(database.run(tailer.read)) == [Notification(ME, P, None)]
 
 

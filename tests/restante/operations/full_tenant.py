@@ -13,13 +13,13 @@ from restante.accounts.suspension import set_suspended
 from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
 from restante.auth.audiences import Audience
+from restante.ids import Prefix, encode_id
+from restante.models import metadata
+from restante.models.accounts import Tenant
+from restante.models.auth import Credential, Login
+from restante.models.notifications import Node, OpenStream
+from restante.models.policies import POLICIES, Owner
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables import metadata
-from restante.storage.tables.accounts import credential, tenant
-from restante.storage.tables.auth import refresh_family
-from restante.storage.tables.notifications import node, open_stream
-from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
 
@@ -129,11 +129,11 @@ class FullTenant:
         known = {"tenant_id": self.id, "agent_id": self.inbox.id, "principal_id": self.inbox.id}
         if column.name in known and not (column.primary_key and len(column.table.primary_key) == 1):
             return known[column.name]
-        if column is open_stream.c.node_id:
-            return self._find_owner(Owner("node_id", node.c.node_id))
-        if column is refresh_family.c.family_id:  # A login's credential has the same id.
-            return self._find_owner(Owner("family_id", credential.c.credential_id))
-        if column is refresh_family.c.audience:
+        if column is OpenStream.node_id:
+            return self._find_owner(Owner("node_id", Node.node_id))
+        if column is Login.family_id:  # A login's credential has the same id.
+            return self._find_owner(Owner("family_id", Credential.credential_id))
+        if column is Login.audience:
             return Audience.API.value
         if column.name == "url":
             return f"https://{self.marker}.example/hook"
@@ -156,7 +156,7 @@ def make_full_tenant(database: Database, marker: str) -> FullTenant:
 def start_full_tenant(database: Database, marker: str) -> FullTenant:
     """Create a tenant with events in every state. This advances the clock by 31 days."""
     full = FullTenant(database, marker, make_tenant(database).agent())
-    rename = update(tenant).where(tenant.c.tenant_id == full.id).values(name=marker)
+    rename = update(Tenant).where(Tenant.tenant_id == full.id).values(name=marker)
     database.run(lambda session: session.execute(rename))
     created = AuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
     database.run(lambda session: record_entry(session, created))

@@ -10,8 +10,8 @@ from typing import Any
 from sqlalchemy import Column, Table, insert, select
 
 from restante.lifecycle import State
+from restante.models.database import DatabaseEpoch
 from restante.operations.copy import copied_tables
-from restante.storage.tables.stats import incarnation
 from restante.storage.transaction import Database
 
 TEXT = "é \"quoted\" 'twice' 100%s \\n 😀"
@@ -45,7 +45,7 @@ def fill(database: Database) -> None:
     """Put a row into each table that has none yet."""
     numbers = itertools.count(1)
     for table in copied_tables():
-        if table is not incarnation:
+        if table is not DatabaseEpoch.__table__:
             database.run(lambda session, t=table: _fill(session.connection(), t, numbers))
 
 

@@ -8,17 +8,17 @@ from typing import Any
 
 import pytest
 from sqlalchemy import delete, inspect, select, update
+from sqlalchemy.orm import Session
 
+from restante.models import metadata
+from restante.models.coordination import MemoryEntry
+from restante.models.inbox import EventContent, InboxEvent
+from restante.models.stats import Sample
 from restante.operations import copy as copying
 from restante.operations import incarnation
 from restante.operations.copy import SKIPPED_TABLES, CopyError, copied_tables, copy
 from restante.operations.incarnation import HalfCopied
-from restante.session import Session
 from restante.storage.engine import make_engine
-from restante.storage.tables import metadata
-from restante.storage.tables.coordination import memory_entry
-from restante.storage.tables.inbox import agent_inbox, event_content
-from restante.storage.tables.stats import sample
 from restante_server import migrate
 from testkit.factories import make_tenant
 from tests.restante.event_states import create_event_in_every_state
@@ -92,9 +92,11 @@ def test_every_table_is_copied_unchanged(
     assert all(counts.values())
     assert snapshot(database) == before
     assert (
-        database.run(lambda s: copying.checksum_table(s, sample)).rows == counts[sample.name] == 1
+        database.run(lambda s: copying.checksum_table(s, Sample.__table__)).rows
+        == counts[Sample.__tablename__]
+        == 1
     )
-    entry = database.run(lambda s: s.execute(select(memory_entry)).one())
+    entry = database.run(lambda s: s.execute(select(MemoryEntry.__table__)).one())
     assert (entry.value, entry.entry_key) == (BYTES, TEXT[:200])
     assert entry.updated_at.microsecond != INSTANT.microsecond
 
@@ -119,7 +121,7 @@ def test_snapshot_comparison_detects_an_omitted_table(
     source_database: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(source_database)
-    kept = [table for table in copied_tables() if table is not event_content]
+    kept = [table for table in copied_tables() if table is not EventContent.__table__]
     monkeypatch.setattr(copying, "copied_tables", lambda: kept)
     before = snapshot(source_database)
     move(source_database, database)
@@ -140,9 +142,9 @@ def test_interrupted_copy_blocks_serving_and_resumes(
     real, rows_there = copying._insert, []
 
     def broken(session: Session, table: Any, rows: list[Any]) -> None:
-        if table is agent_inbox and rows_there:
+        if table is InboxEvent.__table__ and rows_there:
             raise ConnectionResetError
-        rows_there.extend(rows if table is agent_inbox else [])
+        rows_there.extend(rows if table is InboxEvent.__table__ else [])
         real(session, table, rows)
 
     monkeypatch.setattr(copying, "_insert", broken)
@@ -182,9 +184,9 @@ def test_row_added_during_copy_is_detected(
     inbox = make_tenant(source_database).agent()
     inbox.publish()
     source_database.run(lambda session: copy(session, database, lambda _: None))
-    gone = delete(event_content)
+    gone = delete(EventContent)
     database.run(lambda session: session.execute(gone))
-    changed = update(agent_inbox).values(attempts=3)
+    changed = update(InboxEvent).values(attempts=3)
     source_database.run(lambda session: session.execute(changed))
     with pytest.raises(CopyError, match="restante_agent_inbox has different contents"):
         move(source_database, database)

@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy.orm import Session
 
 from restante.auth.login import oidc_state
 from restante.auth.login.oidc_state import (
@@ -18,6 +19,10 @@ from restante.auth.login.oidc_state import (
 from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.ids import new_id
+from restante.models import metadata
+from restante.models.auth import Credential, ServerKey, SigningKey
+from restante.models.members import OidcTransaction
 from restante.operations import incarnation, reencrypt
 from restante.operations.reencrypt import (
     ENCRYPTED_COLUMNS,
@@ -25,12 +30,7 @@ from restante.operations.reencrypt import (
     ReencryptResult,
     reencrypt_batch,
 )
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables import metadata
-from restante.storage.tables.accounts import credential, oidc_transaction, server_key
-from restante.storage.tables.auth import signing_key
 from testkit.factories import AgentInbox, make_tenant
 from tests.support.databases import TestDatabase
 
@@ -53,7 +53,7 @@ def create_encrypted_key(inbox: AgentInbox, secret_key: str) -> str:
     def work(session: Session) -> str:
         credential_id = new_id()
         row = {"credential_id": credential_id, "principal_id": inbox.id, "kind": "client_secret"}
-        session.execute(insert(credential), row | {"created_at": database_now(session)})
+        session.execute(insert(Credential), row | {"created_at": database_now(session)})
         keys = SigningKeys([secret_key])
         return keys.mint(session, inbox.id, credential_id=credential_id).key_id
 
@@ -138,7 +138,7 @@ def test_undecryptable_row_is_reported_and_unchanged(
     database: TestDatabase, inbox: AgentInbox
 ) -> None:
     lost, retained = create_encrypted_key(inbox, LOST), create_encrypted_key(inbox, OLD)
-    column = select(signing_key.c.secret_encrypted).order_by(signing_key.c.key_id)
+    column = select(SigningKey.secret_encrypted).order_by(SigningKey.key_id)
     before = database.run(lambda s: s.execute(column).scalars().all())
     assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 0, (lost,))
     after = database.run(lambda s: s.execute(column).scalars().all())
@@ -175,7 +175,7 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
     """The other writer could be a second `secrets rotate`."""
     for _ in range(2):
         begin_sign_in(database, OLD)
-    column = select(oidc_transaction.c.state_hash)
+    column = select(OidcTransaction.state_hash)
     retained, _ = database.run(lambda s: s.execute(column).scalars().all())
 
     def work(session: Session) -> ReencryptResult:
@@ -184,11 +184,11 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
         def slow(sealer: Encryptor, box: bytes, context: str) -> bytes | None:
             newer = original(sealer, box, context)
             change = (
-                update(oidc_transaction).values(verifier_encrypted=b"other")
+                update(OidcTransaction).values(verifier_encrypted=b"other")
                 if context == retained.hex()
-                else delete(oidc_transaction)
+                else delete(OidcTransaction)
             )
-            mine = oidc_transaction.c.state_hash == bytes.fromhex(context)
+            mine = OidcTransaction.state_hash == bytes.fromhex(context)
             session.execute(change.where(mine))
             return newer
 
@@ -197,7 +197,7 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
             return reencrypt_batch(session, JOURNEYS, secret_keys=BOTH)
 
     assert database.run(work) == ReencryptResult(None, 0, 0, ())
-    column = select(oidc_transaction.c.verifier_encrypted)
+    column = select(OidcTransaction.verifier_encrypted)
     assert database.run(lambda s: s.execute(column).scalars().all()) == [b"other"]
 
 
@@ -221,7 +221,7 @@ def test_concurrent_runs_reencrypt_each_row_once(database: TestDatabase) -> None
 def test_a_removed_key_is_not_brought_back(database: TestDatabase) -> None:
     database.run(incarnation.current)
     database.run(TokenKeys("https://mail.example", [OLD]).ensure_signing_key)
-    database.run(lambda s: s.execute(delete(server_key)))
+    database.run(lambda s: s.execute(delete(ServerKey)))
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 0, 0, ())
-    count = select(func.count()).select_from(server_key)
+    count = select(func.count()).select_from(ServerKey)
     assert database.run(lambda s: s.execute(count).scalar_one()) == 0

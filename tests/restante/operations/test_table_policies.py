@@ -9,11 +9,10 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Table, func, select
 
+from restante.models import metadata
+from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, InboxEvent
+from restante.models.policies import POLICIES, Job, NotPruned
 from restante.notifications import tailer
-from restante.storage.tables import metadata
-from restante.storage.tables.inbox import agent_inbox, archived_event
-from restante.storage.tables.policies import POLICIES, Job, NotPruned
-from restante.storage.tables.quarantine import event_failure, event_history
 from restante.webhooks.scheduler import Capacity, lease_callbacks
 from restante_server.jobs.runtime import make_maintenance_jobs
 from testkit.factories import pass_time
@@ -73,7 +72,7 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
         for table, policy in POLICIES.items()
         if isinstance(policy.pruning, Job) and policy.pruning not in deleted_by[table]
     } == {}
-    for table in (agent_inbox, event_failure, event_history):
+    for table in (InboxEvent, EventFailure, EventHistory):
         query = select(table.c.event_id)
         left = database.run(lambda s, query=query: set(s.scalars(query)))
         assert left == {full.quarantined_id}, table.name
@@ -89,11 +88,11 @@ def test_jobs_leave_a_suspended_tenant_alone_until_it_is_resumed(database: TestD
         results = {job.name: job.run_once() for job in jobs}
         database.run(lambda session: lease_callbacks(session, Capacity()))
     after = dump(database)
-    frozen = [archived_event, *(table for table, policy in POLICIES.items() if policy.suspends)]
+    frozen = [ArchivedEvent, *(table for table, policy in POLICIES.items() if policy.suspends)]
     # Deadlines still pass: the scheduled event has entered its inbox.
     changed = {table.name for table in frozen if after[table] != before[table]}
     assert changed == {"restante_inbox"}
-    assert len(after[agent_inbox]) == len(before[agent_inbox]) + 1
+    assert len(after[InboxEvent]) == len(before[InboxEvent]) + 1
     assert [name for name, result in results.items() if result.get("more")] == []
     full.set_suspended(suspended=False)
     assert next(job for job in jobs if job.name == "retention").run_once()["pruned"] == 1

@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 from sqlalchemy import Table, insert
 
+from restante import models
 from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
 from restante.errors import NotFound
+from restante.ids import new_id
+from restante.models.audit import AuditChain
+from restante.models.inbox import EventHistory, InboxEvent
+from restante.models.policies import POLICIES
 from restante.operations import tenant_rows
 from restante.operations.tenant_delete import TenantNotSuspended, delete_tenant, start_deletion
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.policies import POLICIES
-from restante.storage.tables.quarantine import event_history
 from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from testkit.factories import make_tenant
@@ -48,7 +48,7 @@ def dump_tenants(database: TestDatabase) -> Dump:
     rows = {
         t: r for t, r in dump(database).items() if POLICIES[t].owners or t.name == "restante_tenant"
     }
-    for table in (audit_chain, audit_entry):
+    for table in (AuditChain.__table__, models.audit.AuditEntry.__table__):
         rows[table] = {row for row in rows[table] if row[0] != PLATFORM_CHAIN_ID}
     return rows
 
@@ -97,7 +97,7 @@ def test_delete_that_is_killed_after_every_batch_has_the_same_result(
         with suppress(Killed):
             delete(full, kill)
         assert sqlite_database.run(verify) is None
-    assert set(killed) == others.keys() - {audit_chain}
+    assert set(killed) == others.keys() - {AuditChain.__table__}
     check_deleted(sqlite_database, full, others)
 
 
@@ -109,12 +109,12 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
     refusal = AuditEntry(full.id, IN_PROCESS, Action.TOKEN_REFUSE, reason=full.marker)
 
     def write_late(table: Table, _count: int) -> None:
-        if table is not audit_entry:
+        if table is not models.audit.AuditEntry.__table__:
             sqlite_database.run(lambda session: record_entry(session, refusal))
-        if table is agent_inbox:
+        if table is InboxEvent.__table__:
             row = {"event_id": full.quarantined_id, "entry_id": new_id(), "generation": 1}
             row |= {"kind": "released", "at": sqlite_database.run(database_now)}
-            sqlite_database.run(lambda s: s.execute(insert(event_history), row))
+            sqlite_database.run(lambda s: s.execute(insert(EventHistory), row))
 
     def delete_after_measuring(job: Job, only: None) -> Any:
         depths = list(measure(job, only))

@@ -5,14 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from sqlalchemy import update
 
 from restante.lifecycle import State
+from restante.models.accounts import Tenant
+from restante.models.inbox import Inbox
 from restante.permissions.roles import PermissionDenied, Role
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction
 from restante.quarantine.redrive import DEDUP_HORIZON
-from restante.storage.tables.accounts import tenant
-from restante.storage.tables.inbox import inbox as inbox_table
 from testkit.factories import AgentInbox
 from tests.restante.quarantine.factories import (
     admin_of,
@@ -69,11 +70,7 @@ def test_event_that_became_out_of_order_is_skipped(inbox: AgentInbox) -> None:
 
 def test_amending_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
     (event_id,) = poison(inbox, 1)
-    moved = (
-        inbox_table.update()
-        .where(inbox_table.c.recipient_id == inbox.id)
-        .values(head=DEDUP_HORIZON + 2)
-    )
+    moved = update(Inbox).where(Inbox.recipient_id == inbox.id).values(head=DEDUP_HORIZON + 2)
     inbox.run(lambda s: s.execute(moved))
     for force in (False, True):
         wanted = amendment(event_id, force=force)
@@ -83,7 +80,7 @@ def test_amending_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
 
 def test_caller_cannot_overwrite_values_redacted_for_them(inbox: AgentInbox) -> None:
     ids = poison(inbox, 1)
-    ruled = tenant.update().where(tenant.c.tenant_id == inbox.tenant.id)
+    ruled = update(Tenant).where(Tenant.tenant_id == inbox.tenant.id)
     ruled = ruled.values(redacted_paths='["/customer/iban"]')
     inbox.run(lambda s: s.execute(ruled))
     operator = replace(admin_of(inbox.tenant), role=Role.OPERATOR)

@@ -8,11 +8,11 @@ from sqlalchemy import select
 from restante.inbox import cancel
 from restante.inbox.failures import Failure
 from restante.lifecycle import State
+from restante.models.bulk import BulkJob, BulkJobItem
 from restante.notifications.presence import write_presence
 from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
-from restante.storage.tables.quarantine import triage_item, triage_job
 from testkit.factories import AgentInbox, pass_time
 from tests.races.verbs import asking
 from tests.restante.quarantine.factories import (
@@ -218,7 +218,7 @@ def test_old_job_is_pruned_with_its_remaining_events(inbox: AgentInbox) -> None:
     for days, expected in ((29, 0), (2, 1)):
         pass_time(inbox.database, days=days)
         assert make_job("pruner", inbox.database).run_once()["triage_job"] == expected
-    for table in (triage_job, triage_item):
+    for table in (BulkJob.__table__, BulkJobItem.__table__):
         assert inbox.run(lambda s, table=table: s.execute(select(table)).all()) == []
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from restante.audit.listing import list_entries
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
+from restante.ids import Prefix, encode_id, new_id
 from restante.lifecycle import State
 from restante.permissions.scopes import TenantScope
 from restante.quarantine import jobs
@@ -16,7 +17,6 @@ from restante.quarantine.causes import list_groups
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.runner import JOB_BATCH_SIZE, lease_job, run_batch
-from restante.storage.ids import Prefix, encode_id, new_id
 from restante_server.jobs.base import Job
 from restante_server.jobs.passes import BATCH_SIZE
 from testkit.factories import AgentInbox, make_tenant, pass_time

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy import update
 
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import InboxFull, NotFound
+from restante.ids import new_id
 from restante.inbox import failures
 from restante.lifecycle import State
+from restante.models.inbox import Inbox
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import (
     DEDUP_HORIZON,
@@ -18,8 +21,6 @@ from restante.quarantine.redrive import (
     discard,
     redrive,
 )
-from restante.storage.ids import new_id
-from restante.storage.tables.inbox import inbox as inbox_table
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
@@ -204,7 +205,7 @@ def test_quarantined_events_count_as_pending_again_once_redriven(inbox: AgentInb
 def test_redrive_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
     event = inbox.publish().event_id
     quarantine_head(inbox)
-    far = inbox_table.update().where(inbox_table.c.recipient_id == inbox.id)
+    far = update(Inbox).where(Inbox.recipient_id == inbox.id)
     inbox.run(lambda s: s.execute(far.values(head=DEDUP_HORIZON + 2)))
     with unchanged(inbox.database), pytest.raises(BeyondDedupHorizon):
         inbox.redrive(event)
@@ -215,7 +216,7 @@ def test_redrive_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
 def test_redrive_within_dedup_horizon_needs_no_force(inbox: AgentInbox) -> None:
     event = inbox.publish().event_id
     quarantine_head(inbox)
-    near = inbox_table.update().where(inbox_table.c.recipient_id == inbox.id)
+    near = update(Inbox).where(Inbox.recipient_id == inbox.id)
     inbox.run(lambda s: s.execute(near.values(head=DEDUP_HORIZON + 1)))
     inbox.redrive(event)
     assert inbox.state(event) is State.CLAIMABLE

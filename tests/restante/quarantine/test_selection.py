@@ -6,16 +6,16 @@ import pytest
 from sqlalchemy import update
 
 from restante.errors import ValidationFailed
+from restante.ids import new_id
 from restante.inbox import failures
 from restante.lifecycle import State
+from restante.models.accounts import Client
+from restante.models.inbox import Inbox
 from restante.quarantine import jobs, selection
 from restante.quarantine.causes import list_groups
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.quarantine.selection import FailureFilter
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import inbox as inbox_table
 from testkit.factories import AgentInbox, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
@@ -51,11 +51,7 @@ def test_events_beyond_dedup_horizon_need_force(inbox: AgentInbox) -> None:
     ids = poison(inbox, 1)
     head = DEDUP_HORIZON + 1
     for more, forgotten in ((0, 0), (1, 1)):
-        moved = (
-            inbox_table.update()
-            .where(inbox_table.c.recipient_id == inbox.id)
-            .values(head=head + more)
-        )
+        moved = update(Inbox).where(Inbox.recipient_id == inbox.id).values(head=head + more)
         inbox.run(lambda s, moved=moved: s.execute(moved))
         result = inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), order(EVERYTHING)))
         assert (result.beyond_dedup_horizon, result.total) == (forgotten, 1 - forgotten)
@@ -96,7 +92,7 @@ def test_superseded_events_are_excluded_from_redrive(inbox: AgentInbox) -> None:
 
 
 def remove(inbox: AgentInbox) -> None:
-    gone = update(principal).where(principal.c.principal_id == inbox.id).values(status="removed")
+    gone = update(Client).where(Client.principal_id == inbox.id).values(status="removed")
     inbox.run(lambda s: s.execute(gone))
 
 

@@ -12,13 +12,13 @@ from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination.memory_listing import MemoryKeyInfo, list_memory, read_value
 from restante.errors import NotFound, PageTokenInvalid
+from restante.ids import Prefix, encode_id, new_id
+from restante.models.notifications import Node, OpenStream
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.notifications import node, open_stream
 from restante.webhooks.callbacks import CallbackTransition, Status, count_callbacks, list_for_review
 from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
@@ -84,9 +84,9 @@ def test_streams_of_live_processes_are_listed(tenant: Tenant) -> None:
         now, connection = database_now(session), session.connection()
         for recipient, seen_at in ((inbox, now), (other, now), (inbox, now.replace(year=2020))):
             node_id = new_id()
-            connection.execute(insert(node).values(node_id=node_id, seen_at=seen_at))
+            connection.execute(insert(Node).values(node_id=node_id, seen_at=seen_at))
             connection.execute(
-                insert(open_stream).values(
+                insert(OpenStream).values(
                     stream_id=new_id(), recipient_id=recipient.id, node_id=node_id, opened_at=now
                 )
             )

@@ -11,15 +11,15 @@ from sqlalchemy import select
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.erasure.events import erase
+from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import Status
+from restante.models.inbox import ArchivedEvent
 from restante.operations.restore import restore_inboxes
 from restante.permissions.roles import Role
 from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.search_terms import find_event_values
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.inbox import archived_event
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 
@@ -122,7 +122,7 @@ def test_type_and_sender_move_with_the_event(database: TestDatabase, inbox: Agen
     assert find(inbox, type="a", sender=sender) == [event_id]
     pass_time(database, days=31)
     inbox.retain()
-    archived = select(archived_event.c.type, archived_event.c.sender)
+    archived = select(ArchivedEvent.type, ArchivedEvent.sender)
     assert tuple(inbox.run(lambda s: s.execute(archived).one())) == ("a", sender)
 
 

@@ -7,6 +7,7 @@ import pytest
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
@@ -22,7 +23,6 @@ from restante.reporting.inbox_events import (
     list_events,
 )
 from restante.reporting.inboxes import list_inboxes, read_inbox
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start

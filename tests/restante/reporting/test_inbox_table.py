@@ -9,6 +9,8 @@ from sqlalchemy import insert, select
 
 from restante.accounts.operators import Administrator
 from restante.errors import PageTokenInvalid
+from restante.models.inbox import Presence
+from restante.models.stats import InboxHistory
 from restante.reporting.alerts import (
     MAX_INBOXES,
     STALL_THRESHOLD,
@@ -21,8 +23,6 @@ from restante.reporting.stats.inbox_history import (
 from restante.reporting.stats.slots import RETENTION_BY_SPAN
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
-from restante.storage.tables.inbox import presence
-from restante.storage.tables.stats import inbox_history
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.test_inbox_list import operator
@@ -46,7 +46,7 @@ def seen(inbox: AgentInbox, ago: timedelta) -> None:
         "last_seen_at": inbox.run(database_now) - ago,
         "polled_at": inbox.run(database_now) - ago,
     }
-    inbox.run(lambda s: s.execute(insert(presence), values))
+    inbox.run(lambda s: s.execute(insert(Presence), values))
 
 
 @pytest.fixture
@@ -185,7 +185,7 @@ def test_inbox_history_omits_empty_inboxes_and_is_pruned(
     inbox.tenant.agent()
     inbox.publish()
     make_job("sampler", database).run_once()
-    rows = select(inbox_history.c.recipient_id)
+    rows = select(InboxHistory.recipient_id)
     assert {row.recipient_id for row in inbox.run(lambda s: s.execute(rows).all())} == {inbox.id}
     pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
     while make_job("pruner", database).run_once()["inbox_history"]:

@@ -9,10 +9,10 @@ from typing import Any
 import orjson
 
 from restante.audit.entries import IN_PROCESS
+from restante.ids import new_id
 from restante.permissions.principal import Principal
 from restante.schedules.manage import Schedule, create_schedule, get_schedule
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox
 from tests.support.jobs import make_job

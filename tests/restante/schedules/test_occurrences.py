@@ -14,13 +14,13 @@ from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.library import message
 from restante.instrumentation import EngineMetric, Measurement
+from restante.models.accounts import GrantedScope
+from restante.models.audit import AuditEntry
+from restante.models.inbox import InboxEvent
+from restante.models.schedules import Schedule
 from restante.permissions.roles import PermissionDenied, Role
 from restante.schedules import manage, occurrences
 from restante.schedules.cron import Recurrence
-from restante.storage.tables.accounts import granted_scope
-from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.schedules import schedule
 from restante_server.jobs import occurrences as job
 from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.schedules.helpers import (
@@ -49,7 +49,7 @@ def tick(inbox: AgentInbox, hours: float = 1) -> int:
 
 
 def list_statuses(inbox: AgentInbox) -> list[str]:
-    query = select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == inbox.id)
+    query = select(InboxEvent.event_id).where(InboxEvent.recipient_id == inbox.id)
     ids = inbox.run(lambda s: s.execute(query).scalars().all())
     return [inbox.read(event_id)["status"] for event_id in sorted(ids)]
 
@@ -126,7 +126,7 @@ def test_coalesce_supersedes_only_its_own_unclaimed_events(inbox: AgentInbox) ->
 
 def test_producer_cannot_use_the_key_of_a_schedule(inbox: AgentInbox) -> None:
     add_schedule(inbox, coalesce=True)
-    row = inbox.run(lambda s: s.execute(select(schedule)).one())
+    row = inbox.run(lambda s: s.execute(select(Schedule.__table__)).one())
     key = occurrences._build_publication(row).supersedes_key
     with pytest.raises(ValidationFailed, match="supersedes_key"):
         message(["agent"], project="p", type="t", payload={}, supersedes_key=key)
@@ -180,7 +180,7 @@ def test_unexpected_error_is_logged_and_delays_only_its_own_schedule(
     inbox.database.context.on_metrics = measured.extend
     broken_id, _ = add_schedule(inbox), add_schedule(inbox)
     # This fails after the event was written, so the event must be rolled back.
-    execute(inbox, update(schedule).where(schedule.c.schedule_id == broken_id).values(cron="x"))
+    execute(inbox, update(Schedule).where(Schedule.schedule_id == broken_id).values(cron="x"))
     assert tick(inbox) == 1
     assert inbox.inbox_row().head == 1
     assert "server error" in str(load_schedule(inbox, broken_id).delayed_reason)
@@ -210,7 +210,7 @@ def test_refused_occurrence_pauses_the_schedule(
         inbox, creator=agents["creator"].agent, reply_to=agents["reply_to"].id
     )
     if change == "revoked":
-        execute(inbox, delete(granted_scope).where(granted_scope.c.principal_id == agents[who].id))
+        execute(inbox, delete(GrantedScope).where(GrantedScope.principal_id == agents[who].id))
     else:
         agents[who].set_limits(status=change)
     assert [tick(inbox), inbox.inbox_row().head] == [0, 0]
@@ -218,8 +218,8 @@ def test_refused_occurrence_pauses_the_schedule(
     (paused,) = inbox.run(lambda s: manage.list_self_paused(s, admin, limit=10))
     assert (paused.id, paused.paused) == (schedule_id, True)
     assert reason in str(paused.paused_reason)
-    query = select(audit_entry.c.actor_kind, audit_entry.c.target, audit_entry.c.reason).where(
-        audit_entry.c.action == "schedule.pause"
+    query = select(AuditEntry.actor_kind, AuditEntry.target, AuditEntry.reason).where(
+        AuditEntry.action == "schedule.pause"
     )
     entries = inbox.run(lambda s: s.execute(query).all())
     assert entries == [("server", paused.public_id, paused.paused_reason)]
@@ -230,7 +230,7 @@ def test_refused_occurrence_pauses_the_schedule(
 def test_corrected_event_that_no_longer_exists_pauses_the_schedule(inbox: AgentInbox) -> None:
     original = inbox.publish()
     schedule_id = add_schedule(inbox, corrects=original.event_id)
-    execute(inbox, delete(agent_inbox))
+    execute(inbox, delete(InboxEvent))
     assert tick(inbox) == 0
     assert f"corrects is {original.public_id}" in str(
         load_schedule(inbox, schedule_id).paused_reason
@@ -239,7 +239,7 @@ def test_corrected_event_that_no_longer_exists_pauses_the_schedule(inbox: AgentI
 
 def test_schedule_without_a_further_occurrence_pauses(inbox: AgentInbox) -> None:
     schedule_id = add_schedule(inbox)
-    execute(inbox, update(schedule).values(cron="0 0 */30 * 1#2"))
+    execute(inbox, update(Schedule).values(cron="0 0 */30 * 1#2"))
     assert tick(inbox) == 1
     assert "no further occurrence" in str(load_schedule(inbox, schedule_id).paused_reason)
 

@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import QueuePool, text
 from sqlalchemy.exc import OperationalError
 
+from restante.storage.delivery_session import DeliverySession
 from restante.storage.engine import make_engine
-from restante.storage.session import FastSession
 
 
 def test_failed_begin_returns_connection_to_pool(tmp_path: Path) -> None:
@@ -19,7 +19,7 @@ def test_failed_begin_returns_connection_to_pool(tmp_path: Path) -> None:
     gc.disable()  # garbage collection would hide a leak
     try:
         with theirs.begin():
-            unit = FastSession(ours, {})
+            unit = DeliverySession(ours, {})
             with pytest.raises(OperationalError):
                 unit.connection()
             unit.rollback()
@@ -27,7 +27,7 @@ def test_failed_begin_returns_connection_to_pool(tmp_path: Path) -> None:
             pool = ours.pool
             assert isinstance(pool, QueuePool)
             assert pool.checkedout() == 0
-        unit = FastSession(ours, {})
+        unit = DeliverySession(ours, {})
         assert unit.connection().execute(text("SELECT 1")).scalar_one() == 1
         unit.close()
     finally:

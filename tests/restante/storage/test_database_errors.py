@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
+from sqlalchemy.orm import Session
 
-from restante.session import Session
+from restante.ids import new_id
+from restante.models.coordination import RoomPost
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
 from restante.storage.mysql.batch import redact_sql
 from restante.storage.statements import BulkInsert
-from restante.storage.tables.coordination import room_post
 from tests.support.databases import TestDatabase
 
 SECRET = "of somebody's payload"
@@ -28,11 +28,11 @@ def row(session: Session) -> tuple[Any, ...]:
 
 def by_core(session: Session) -> None:
     values = dict(zip(COLUMNS, row(session), strict=True))
-    session.execute(insert(room_post).values(values))
+    session.execute(insert(RoomPost).values(values))
 
 
 def as_text(session: Session) -> None:
-    BulkInsert(room_post, *COLUMNS).defer(session, [row(session)])
+    BulkInsert(RoomPost, *COLUMNS).defer(session, [row(session)])
     session.connection()
 
 

@@ -8,8 +8,8 @@ from contextlib import suppress
 import pytest
 from sqlalchemy import func, literal_column, select
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
-from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.statements import CompiledStatement
 from tests.support.databases import TestDatabase

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.errors import Overloaded
-from restante.session import Session
 from tests.support.databases import TestDatabase
 
 FULL = (1021, 1026, 1114)

@@ -10,18 +10,18 @@ from types import NoneType
 from typing import Any, get_args, get_type_hints
 
 import pytest
-from sqlalchemy import TypeDecorator, insert, select
+from sqlalchemy import TypeDecorator, insert, select, update
 
 import restante
 from restante.errors import NotFound
+from restante.ids import Prefix
+from restante.models import metadata
+from restante.models.sources import Source
+from restante.models.types import ConvertedType
 from restante.sources.schemes import Scheme
-from restante.storage.ids import Prefix
 from restante.storage.loading import RowLoader, as_public_id, count_rows, fetch_one
 from restante.storage.statements import CompiledStatement
-from restante.storage.tables import metadata
-from restante.storage.tables.sources import source
 from restante.storage.transaction import Database
-from restante.storage.types import ConvertedType
 
 ID = b"\xab" * 16
 AT = datetime(2026, 1, 2)
@@ -50,13 +50,16 @@ class Example:
 
 
 EXAMPLES = RowLoader(
-    Example, source, tenant=as_public_id(source.c.tenant_id, Prefix.TENANT), patterns=source.c.types
+    Example,
+    Source.__table__,
+    tenant=as_public_id(Source.tenant_id, Prefix.TENANT),
+    patterns=Source.types,
 )
 
 
 @pytest.fixture
 def stored(database: Database) -> Database:
-    statement = insert(source).values(
+    statement = insert(Source).values(
         source_id=ID,
         tenant_id=ID,
         project_id=ID,
@@ -77,19 +80,19 @@ def test_values_are_converted_to_the_types_of_their_fields(stored: Database) -> 
 
 
 def test_stored_json_with_a_lone_surrogate_stays_readable(stored: Database) -> None:
-    stored.run(lambda session: session.execute(source.update().values(name=r'{"\ud800": 1}')))
+    stored.run(lambda session: session.execute(update(Source).values(name=r'{"\ud800": 1}')))
     found = stored.run(lambda session: EXAMPLES.one(session, EXAMPLES.select()))
     assert found.name == {"\ud800": 1}
 
 
 def test_build_takes_values_and_ignores_extra_columns(stored: Database) -> None:
-    row = stored.run(lambda session: fetch_one(session, EXAMPLES.select(source.c.created_at)))
+    row = stored.run(lambda session: fetch_one(session, EXAMPLES.select(Source.created_at)))
     assert (EXAMPLES.build(row, note="given").note, row.created_at) == ("given", AT)
 
 
 def test_cached_statements_keep_their_own_conversion(stored: Database) -> None:
     for prefix in (Prefix.TENANT, Prefix.SOURCE):
-        query = select(as_public_id(source.c.source_id, prefix))
+        query = select(as_public_id(Source.source_id, prefix))
         assert stored.run(lambda s, query=query: fetch_one(s, query)) == (f"{prefix}_{ID.hex()}",)
 
 
@@ -100,7 +103,9 @@ def test_missing_row_is_none_or_not_found(database: Database) -> None:
 
 
 def test_count_stops_at_the_limit(stored: Database) -> None:
-    counts = stored.run(lambda s: [count_rows(s, select(source).limit(n)) for n in (0, 1, 2)])
+    counts = stored.run(
+        lambda s: [count_rows(s, select(Source.__table__).limit(n)) for n in (0, 1, 2)]
+    )
     assert counts == [0, 1, 1]
 
 

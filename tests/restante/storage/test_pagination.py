@@ -11,8 +11,8 @@ from sqlalchemy.orm import Session
 
 from restante.context import EngineContext
 from restante.errors import PageTokenInvalid
+from restante.models.coordination import Room
 from restante.storage.pagination import decode, encode, fetch_page
-from restante.storage.tables.coordination import room
 from restante.storage.transaction import Database
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -54,13 +54,13 @@ def test_ids_and_times_in_a_position_are_encoded_as_text() -> None:
 @pytest.mark.parametrize("descending", [False, True])
 @pytest.mark.parametrize("by", ["room_id", "name", "last_number"])
 def test_fetch_page_returns_each_row_once(database: Database, by: str, *, descending: bool) -> None:
-    new_room = insert(room).values(
+    new_room = insert(Room).values(
         tenant_id=bytes(16), project_id=bytes(16), created_by="", created_at=datetime(2026, 1, 2)
     )
     rows = [{"room_id": bytes([n]) * 16, "name": f"r{n}", "last_number": n} for n in range(3)]
     database.run(lambda s: s.connection().execute(new_room, rows))
     fetch = partial(
-        fetch_page, query=select(room.c.name), by=room.c[by], limit=1, descending=descending
+        fetch_page, query=select(Room.name), by=Room.__table__.c[by], limit=1, descending=descending
     )
 
     names, token = [], None

@@ -9,10 +9,10 @@ import pytest
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.exc import IntegrityError
 
+from restante.models.auth import SignatureNonce
+from restante.models.inbox import Inbox
+from restante.models.types import not_null
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.auth import signature_nonce as nonce
-from restante.storage.tables.inbox import inbox
-from restante.storage.types import not_null
 from tests.support.databases import TestDatabase
 
 
@@ -26,7 +26,7 @@ class HeadRow(NamedTuple):
 )
 def test_statement_rejects_row_type_with_other_fields(columns: tuple[str, ...]) -> None:
     with pytest.raises(TypeError, match="HeadRow has the fields"):
-        CompiledStatement(select(*(inbox.c[name] for name in columns)), HeadRow)
+        CompiledStatement(select(*(Inbox.__table__.c[name] for name in columns)), HeadRow)
 
 
 def test_not_null_rejects_only_null() -> None:
@@ -35,12 +35,12 @@ def test_not_null_rejects_only_null() -> None:
         not_null(None)
 
 
-HEADS = select(inbox.c.head).where(inbox.c.head == bindparam("head"))
+HEADS = select(Inbox.head).where(Inbox.head == bindparam("head"))
 
 
 @pytest.mark.servers_only
 @pytest.mark.parametrize(
-    "query", [select(inbox.c.head).where(inbox.c.head.in_(HEADS)), HEADS.order_by(inbox.c.head)]
+    "query", [select(Inbox.head).where(Inbox.head.in_(HEADS)), HEADS.order_by(Inbox.head)]
 )
 def test_merging_rejects_a_subquery_or_a_later_clause(
     database: TestDatabase, query: Select[int]
@@ -50,9 +50,10 @@ def test_merging_rejects_a_subquery_or_a_later_clause(
         database.run(lambda session: statement.rows_merged(session, [{"head": 1}]))
 
 
-INSERT = BulkInsert(nonce, "key_id", "nonce_hash", "expires_at")
-EXPIRING = select(nonce.c.expires_at, nonce.c.key_id.is_not(None)).where(
-    nonce.c.expires_at.in_(bindparam("times", expanding=True)), nonce.c.key_id.not_in([b"%s?"])
+INSERT = BulkInsert(SignatureNonce, "key_id", "nonce_hash", "expires_at")
+EXPIRING = select(SignatureNonce.expires_at, SignatureNonce.key_id.is_not(None)).where(
+    SignatureNonce.expires_at.in_(bindparam("times", expanding=True)),
+    SignatureNonce.key_id.not_in([b"%s?"]),
 )
 
 

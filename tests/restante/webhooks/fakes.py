@@ -7,16 +7,17 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
+from restante import models
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.egress.client import Egress
 from restante.egress.policy import Policy
+from restante.models.callbacks import CallbackAttempt
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
-from restante.session import Session
-from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.storage.transaction import Database
 from restante.webhooks.approval import apply_decision
 from restante.webhooks.callbacks import Callback, CallbackMode, CallbackTransition, lock_callback
@@ -94,22 +95,26 @@ class Hooks:
 
     def row(self, one: Callback) -> Any:
         """Return the callback's database row."""
-        found = select(callback).where(callback.c.callback_id == one.id)
+        found = select(models.callbacks.Callback.__table__).where(
+            models.callbacks.Callback.callback_id == one.id
+        )
         return self.database.run(lambda s: s.execute(found).one())
 
     def attempts(self, one: Callback) -> list[tuple[str, int | None]]:
         """Return (outcome, status) for each delivery attempt, in order."""
         found = (
-            select(callback_attempt.c.outcome, callback_attempt.c.status)
-            .where(callback_attempt.c.callback_id == one.id)
-            .order_by(callback_attempt.c.attempt_id)
+            select(CallbackAttempt.outcome, CallbackAttempt.status)
+            .where(CallbackAttempt.callback_id == one.id)
+            .order_by(CallbackAttempt.attempt_id)
         )
         rows = self.database.run(lambda s: s.execute(found).all())
         return [(row.outcome, row.status) for row in rows]
 
     def make_due(self, one: Callback) -> None:
         """End the callback's backoff."""
-        statement = update(callback).where(callback.c.callback_id == one.id)
+        statement = update(models.callbacks.Callback).where(
+            models.callbacks.Callback.callback_id == one.id
+        )
         row = self.row(one)
         self.database.run(lambda s: s.execute(statement.values(due_at=row.created_at)))
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import orjson
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
-from restante.session import Session
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress

@@ -13,10 +13,10 @@ from restante.audit.entries import IN_PROCESS
 from restante.context import Limits
 from restante.egress.errors import FailureCause
 from restante.instrumentation import EngineMetric
+from restante.models.accounts import GrantedScope
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.series import sum_counts
-from restante.storage.tables.accounts import granted_scope
 from restante.webhooks import registration
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.delivery import LeaseEnded, prepare_batch
@@ -249,8 +249,8 @@ def test_only_granted_and_selected_projects_are_delivered(hooks: Hooks, inbox: A
 def test_revoked_access_stops_deliveries(hooks: Hooks, inbox: AgentInbox) -> None:
     inbox.publish()
     callback = hooks.active(inbox)
-    scope = granted_scope.c.scope.in_([f"agent:{p}:{ScopeAction.CALLBACK}" for p in "pq"])
-    hooks.database.run(lambda s: s.execute(delete(granted_scope).where(scope)))
+    scope = GrantedScope.scope.in_([f"agent:{p}:{ScopeAction.CALLBACK}" for p in "pq"])
+    hooks.database.run(lambda s: s.execute(delete(GrantedScope).where(scope)))
     assert hooks.pass_once() == 0
     assert hooks.row(callback).due_at is not None
     assert states(inbox) == [("pending", 0)]

@@ -9,7 +9,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind
 
 from restante.egress.errors import FailureCause
-from restante.storage.ids import Prefix, encode_id
+from restante.ids import Prefix, encode_id
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.relay import Relay, untraced
 from restante_server.tracing import make_delivery_tracing

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 from sqlalchemy import select
 
+from restante.models.audit import AuditEntry
 from restante.operations import incarnation
-from restante.storage.tables.audit import audit_entry
 from restante_server.cli.main import main
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import World, open_world
@@ -42,10 +42,10 @@ class Cli:
 
     def list_audited(self) -> list[str]:
         """Return the actions that commands have written to the tenant's audit log."""
-        query = select(audit_entry.c.action).filter_by(
+        query = select(AuditEntry.action).filter_by(
             chain_id=self.world.tenants["acme"], actor_kind="command"
         )
-        ordered = query.order_by(audit_entry.c.number)
+        ordered = query.order_by(AuditEntry.number)
         return self.world.state.database.run(
             lambda session: list(session.execute(ordered).scalars())
         )

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner, Result
 from standardwebhooks import Webhook
 
+from restante.ids import Prefix, decode_id
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
 from restante_server.cli.main import main
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import load_settings

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from sqlalchemy import select
 
-from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.policies import POLICIES
+from restante.models.audit import AuditEntry
+from restante.models.policies import POLICIES
 from tests.blueprints.support.sources import build_body, create_sender
 from tests.blueprints.support.world import verbs
 from tests.restante.operations.full_tenant import dump
@@ -43,6 +43,6 @@ def test_tenant_is_deleted_without_leaving_its_name(cli: Cli) -> None:
 def test_suspension_records_its_reason_and_creating_warns(cli: Cli) -> None:
     assert not cli.run("project create --tenant acme early").stderr
     cli.json("tenant suspend acme --reason Unpaid")
-    query = select(audit_entry.c.reason).filter_by(action="tenant.suspend")
+    query = select(AuditEntry.reason).filter_by(action="tenant.suspend")
     assert cli.world.state.database.run(lambda s: s.scalars(query).all()) == ["Unpaid"] * 2
     assert "is suspended" in cli.run("project create --tenant acme late").stderr

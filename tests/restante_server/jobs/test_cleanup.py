@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 from sqlalchemy import Table, func, insert, select
 
+from restante.ids import new_id
+from restante.models import metadata
+from restante.models.auth import Credential, Login
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables import metadata
-from restante.storage.tables.accounts import credential
-from restante.storage.tables.auth import refresh_family
 from restante_server.jobs.cleanup import EXPIRY_COLUMNS
 from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
@@ -110,17 +109,17 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
             "created_at": now,
         },
     ]
-    database.run(lambda s: s.execute(insert(credential), rows))
+    database.run(lambda s: s.execute(insert(Credential), rows))
     reported = {"family_id": family, "principal_id": bytes(16), "tenant_id": bytes(16)}
-    put(database, refresh_family, reported | {"client": "restante-agent", "scopes": ""})
+    put(database, Login.__table__, reported | {"client": "restante-agent", "scopes": ""})
     cleanup = make_job("pruner", database)
     cleanup.run_once()
-    assert (count(database, refresh_family), count(database, credential)) == (1, 2)
+    assert (count(database, Login.__table__), count(database, Credential.__table__)) == (1, 2)
     pass_time(database, days=91)
     assert cleanup.run_once()["refresh_family"] == 1
-    left = select(credential.c.credential_id)
+    left = select(Credential.credential_id)
     assert database.run(lambda s: s.execute(left).scalars().all()) == [secret]
-    assert count(database, refresh_family) == 0
+    assert count(database, Login.__table__) == 0
 
 
 def test_every_table_with_expires_at_is_cleaned_up() -> None:

@@ -9,9 +9,9 @@ import pytest
 from sqlalchemy import Executable, delete, event, insert, update
 
 from restante.errors import Overloaded
+from restante.models.accounts import Client, GrantedScope
+from restante.models.auth import Credential, RevokedToken, ServerKey
 from restante.notifications.presence import PresenceBuffer
-from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
-from restante.storage.tables.auth import revoked_token
 from restante_server.jobs.streams import (
     MAX_UNCHECKED_HEARTBEATS,
     AgentHeartbeatJob,
@@ -84,21 +84,19 @@ def test_revoked_stream_ends_within_one_heartbeat(
     inbox, other = tenant.agent(), tenant.agent()
     stream, theirs = subscribe(inbox), subscribe(other)
     mine = {
-        "disabled": update(principal)
-        .where(principal.c.principal_id == inbox.id)
-        .values(status="disabled"),
-        "credential": update(credential)
-        .where(credential.c.principal_id == inbox.id)
-        .values(revoked_at=credential.c.created_at),
-        "grants": delete(granted_scope).where(granted_scope.c.principal_id == inbox.id),
-        "token": insert(revoked_token).values(
+        "disabled": update(Client).where(Client.principal_id == inbox.id).values(status="disabled"),
+        "credential": update(Credential)
+        .where(Credential.principal_id == inbox.id)
+        .values(revoked_at=Credential.created_at),
+        "grants": delete(GrantedScope).where(GrantedScope.principal_id == inbox.id),
+        "token": insert(RevokedToken).values(
             principal_id=inbox.id,
             token_id=stream.subscriber.token_id,
             expires_at=datetime.fromtimestamp(stream.subscriber.expires_at, UTC).replace(
                 tzinfo=None
             ),
         ),
-        "key": delete(server_key),
+        "key": delete(ServerKey),
     }
     change(database, mine[what])
     clock.now += HEARTBEAT_SECONDS
@@ -116,7 +114,7 @@ def test_stream_drops_projects_that_are_no_longer_granted(
     clock: Clock,
 ) -> None:
     stream = subscribe(inbox)
-    gone = delete(granted_scope).where(granted_scope.c.scope == "agent:p:read")
+    gone = delete(GrantedScope).where(GrantedScope.scope == "agent:p:read")
     change(database, gone)
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()

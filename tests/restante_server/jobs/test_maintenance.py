@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 from sqlalchemy import func, insert, select
 
+from restante.ids import Prefix, encode_id
 from restante.inbox.leasing.settle import Ack
 from restante.inbox.timers import run_due
 from restante.lifecycle import State
+from restante.models.inbox import ClaimRecord
 from restante.reporting.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.prune import BATCH_SIZE, prune
-from restante.storage.tables.inbox import claim_record
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_maintenance_jobs
 from restante_server.jobs.stats import TOP_INBOXES
@@ -102,13 +102,13 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
         for n in range(BATCH_SIZE + 10)
     ]
 
-    database.run(lambda session: session.execute(insert(claim_record), rows))
+    database.run(lambda session: session.execute(insert(ClaimRecord), rows))
     cleanup = make_job("pruner", database)
     assert cleanup.run_once()["claim_record"] == 0
     pass_time(database, days=2.1)
     assert cleanup.run_once()["claim_record"] >= BATCH_SIZE
     cleanup.run_once()
-    count = select(func.count()).select_from(claim_record)
+    count = select(func.count()).select_from(ClaimRecord)
     assert database.run(lambda s: s.execute(count).scalar_one()) == 0
 
 
@@ -122,10 +122,10 @@ def test_prune_deletes_only_rows_before_the_cutoff(database: TestDatabase) -> No
         }
         for n in range(5)
     ]
-    database.run(lambda s: s.execute(insert(claim_record), rows))
+    database.run(lambda s: s.execute(insert(ClaimRecord), rows))
     pass_time(database, 4 * 3600)
     kept = timedelta(hours=1.5)
-    assert database.run(lambda s: prune(s, claim_record.c.created_at, kept)) == 3
+    assert database.run(lambda s: prune(s, ClaimRecord.created_at, kept)) == 3
 
 
 def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -> None:

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
+from sqlalchemy.orm import Session
 
+from restante.ids import new_id
 from restante.inbox.timers import due_inboxes, oldest_due
 from restante.lifecycle import State
+from restante.models.inbox import InboxEvent
 from restante.notifications.tailer import sweep_inboxes
 from restante.reporting.stats.depths import measure_depths
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.inbox import agent_inbox
 from testkit.factories import AgentInbox, Tenant
 from tests.support.databases import TestDatabase
 
@@ -60,7 +60,7 @@ def large_inboxes(database: TestDatabase, tenant: Tenant) -> list[AgentInbox]:
             }
             for number in range(COMPLETED // len(agents))
         ]
-        database.run(lambda s, rows=rows: s.execute(insert(agent_inbox), rows))
+        database.run(lambda s, rows=rows: s.execute(insert(InboxEvent), rows))
         agent.publish_many([agent.publication(project=slug) for slug in ("p", "q", "p")])
     database.run(lambda s: s.execute(text("ANALYZE TABLE restante_agent_inbox")).all())
     return agents

@@ -8,9 +8,9 @@ import pytest
 from sqlalchemy import delete, select
 
 from restante.errors import Overloaded
+from restante.models.notifications import Node, OpenStream
 from restante.notifications.hub import Hub
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
-from restante.storage.tables.notifications import node, open_stream
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
 from restante_server.streams import EndReason, OpenStreams, Stream
 from testkit.factories import AgentInbox, pass_time
@@ -26,7 +26,7 @@ def registrar(database: TestDatabase, streams: OpenStreams) -> StreamRegistryJob
 
 
 def rows(database: TestDatabase) -> set[bytes]:
-    found = select(open_stream.c.stream_id)
+    found = select(OpenStream.stream_id)
     return set(database.run(lambda session: session.execute(found).scalars().all()))
 
 
@@ -80,8 +80,8 @@ def test_process_presumed_dead_registers_its_streams_again(
 ) -> None:
     stream = subscribe(inbox)
     registrar.run_once()
-    database.run(lambda session: session.execute(delete(open_stream)))
-    database.run(lambda session: session.execute(delete(node)))
+    database.run(lambda session: session.execute(delete(OpenStream)))
+    database.run(lambda session: session.execute(delete(Node)))
     pass_time(database, 100)
     for _ in range(LIVENESS_UPDATE_PASSES):
         registrar.run_once()

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import select
 
 from restante.egress.errors import FailureCause
-from restante.storage.tables.webhooks import callback_response
+from restante.models.callbacks import CallbackResponse
 from restante.webhooks.excerpts import build_excerpt
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
@@ -36,7 +36,7 @@ def fail_delivery(setup: CallbackSetup) -> tuple[str, str]:
 
 
 def count_excerpts(world: World) -> int:
-    query = select(callback_response)
+    query = select(CallbackResponse.__table__)
     return len(world.state.database.run(lambda s: s.execute(query).all()))
 
 

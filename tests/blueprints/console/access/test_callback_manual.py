@@ -13,7 +13,7 @@ import trustme
 from sqlalchemy import update
 from standardwebhooks import Webhook
 
-from restante.storage.tables.webhooks import callback
+from restante.models.callbacks import Callback
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.manual import BURST
 from restante.webhooks.scheduler import Capacity
@@ -34,7 +34,7 @@ def setup(world: World) -> CallbackSetup:
 
 
 def update_callbacks(world: World, **values: Any) -> None:
-    world.state.database.run(lambda s: s.execute(update(callback).values(values)))
+    world.state.database.run(lambda s: s.execute(update(Callback).values(values)))
 
 
 def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(

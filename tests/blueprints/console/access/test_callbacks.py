@@ -9,10 +9,10 @@ import pytest
 from sqlalchemy import insert, select, update
 
 from restante.egress.errors import FailureCause
+from restante.ids import new_id
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackSecret
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.webhooks import callback, callback_attempt, callback_secret
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -185,7 +185,7 @@ def test_challenge_is_resent_outside_a_transaction(setup: CallbackSetup) -> None
     def look(told: dict[str, Any]) -> bytes:
         # SQLite has one writer, so this would block if a transaction were open.
         setup.world.state.database.run(
-            lambda s: s.execute(update(callback).values(max_in_flight=callback.c.max_in_flight))
+            lambda s: s.execute(update(Callback).values(max_in_flight=Callback.max_in_flight))
         )
         return answering(told)
 
@@ -236,7 +236,7 @@ def test_attempts_show_their_outcome_and_are_paginated(setup: CallbackSetup) -> 
         for number in range(20):
             outcome = ("delivered", "refused", "failed", "gone")[number % 4]
             session.execute(
-                insert(callback_attempt).values(
+                insert(CallbackAttempt).values(
                     attempt_id=new_id(),
                     callback_id=raw,
                     event_id=None if number % 2 else new_id(),
@@ -312,7 +312,7 @@ def test_wu_039_callbacks_of_other_tenants_return_404(setup: CallbackSetup) -> N
     rival.get("/callbacks")
     assert "No webhooks yet" in rival.page.text
     assert len(setup.outside.receiver.requests) == sent
-    secrets = select(callback_secret.c.secret_id)
+    secrets = select(CallbackSecret.secret_id)
     found = setup.world.state.database.run(lambda s: s.execute(secrets).all())
     assert len(found) == 1
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy import update
+from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
 from restante.auth.access import find_claimable_projects
 from restante.auth.authenticator import reauthorize_streams
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.auth.tickets import find_ticket, issue_ticket
+from restante.ids import Prefix, parse_id
+from restante.models.auth import Credential
 from restante.permissions.roles import Role
-from restante.session import Session
-from restante.storage.ids import Prefix, parse_id
-from restante.storage.tables.accounts import credential
 from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import signed_in
@@ -126,8 +127,8 @@ def test_claimable_projects_need_a_grant_and_a_live_credential(setup: ScopeSetup
         return {slug for slug, each in load_projects(session, tenant_id).items() if each.id in ids}
 
     assert run(find) == {"main"}
-    revoke = credential.update().filter_by(principal_id=agent_id)
-    run(lambda s: s.execute(revoke.values(revoked_at=credential.c.created_at)))
+    revoke = update(Credential).filter_by(principal_id=agent_id)
+    run(lambda s: s.execute(revoke.values(revoked_at=Credential.created_at)))
     assert run(find) == set()
     log_in(setup, "kiosk", CLAIM)
     setup.sends(APPLY, "+agent:*:claim")

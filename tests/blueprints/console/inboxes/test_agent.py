@@ -10,10 +10,10 @@ from sqlalchemy import insert
 
 from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry, AuditOutcome
+from restante.ids import Prefix, decode_id, new_id
+from restante.models.notifications import Node, OpenStream
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, new_id
-from restante.storage.tables.notifications import node, open_stream
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import call_out_to, registered
@@ -83,9 +83,9 @@ def test_streams_tab_excludes_dead_processes(world: World, admin: Browser, alice
         now, living, dead = database_now(session), new_id(), new_id()
         connection = session.connection()
         for item, seen_at in ((living, now), (dead, now.replace(year=2020))):
-            connection.execute(insert(node).values(node_id=item, seen_at=seen_at))
+            connection.execute(insert(Node).values(node_id=item, seen_at=seen_at))
             connection.execute(
-                insert(open_stream).values(
+                insert(OpenStream).values(
                     stream_id=new_id(),
                     recipient_id=decode_id(Prefix.AGENT, alice.id),
                     node_id=item,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from restante.ids import Prefix, decode_id
 from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
-from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,

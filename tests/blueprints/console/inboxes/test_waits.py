@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 from sqlalchemy import delete
 
+from restante.ids import Prefix, parse_id
+from restante.models.accounts import GrantedScope
+from restante.models.auth import Credential
 from restante.notifications.presence import write_presence
 from restante.permissions.scopes import TenantScope
 from restante.reporting.waits import WaitReason
-from restante.storage.ids import Prefix, parse_id
-from restante.storage.tables.accounts import credential, granted_scope
 from tests.blueprints.console.support.browser import (
     Browser,
     device,
@@ -109,8 +110,12 @@ CASES: list[tuple[str, Callable[[Scene], dict[str, Any]], str]] = [
         "oncall@example.org can answer",
     ),
     ("access", lambda s: s.after(step(s.admin, s.agent, "disable")), "enable the agent"),
-    ("access", lambda s: s.without(granted_scope, scope="agent:main:claim"), "must grant it"),
-    ("access", lambda s: s.without(credential), "restante-agent login"),
+    (
+        "access",
+        lambda s: s.without(GrantedScope.__table__, scope="agent:main:claim"),
+        "must grant it",
+    ),
+    ("access", lambda s: s.without(Credential.__table__), "restante-agent login"),
     ("paused", lambda s: s.after(step(s.admin, s.agent, "pause")), "resume the inbox"),
     ("throttled", lambda s: s.limit(max_claims_per_hour=1, max_in_flight=1), "throttled until"),
     ("in_flight", lambda s: s.limit(max_in_flight=1), "limit of 1 event in progress"),

@@ -12,8 +12,8 @@ from restante.accounts.operators import Operator
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
+from restante.ids import Prefix, encode_id
 from restante.permissions.roles import PermissionDenied, Role
-from restante.storage.ids import Prefix, encode_id
 from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.browser import (
     Browser,

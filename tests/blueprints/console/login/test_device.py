@@ -9,8 +9,8 @@ from sqlalchemy import update
 
 from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
+from restante.models.auth import DeviceAuthorization
 from restante.permissions.roles import Role
-from restante.storage.tables.auth import device_authorization
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -167,7 +167,7 @@ def test_jo_082_all_invalid_codes_get_the_same_page(
         submit_code(browser, code)
         assert browser.answer.status_code == 404
         pages.append(normalize_page(browser, code))
-    expired = update(device_authorization).values(expires_at=datetime(2000, 1, 1))
+    expired = update(DeviceAuthorization).values(expires_at=datetime(2000, 1, 1))
     world.state.database.run(lambda s: s.execute(expired))
     submit_code(browser, over.user_code)
     pages.append(normalize_page(browser, over.user_code))

@@ -13,8 +13,8 @@ from sqlalchemy import update
 from restante.accounts.operators import Operator, disable_operator, enable_operator, get_operator
 from restante.auth.login.passkeys import MAX_PASSKEYS, Passkey, list_passkeys
 from restante.auth.login.relying_party import PasskeyFailure
+from restante.models.accounts import Tenant
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import tenant
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -278,7 +278,7 @@ def test_disabled_operator_and_suspended_tenant_cannot_sign_in(
     assert refusal(visitor) == PasskeyFailure.LOCKED_OUT
     run(lambda s: enable_operator(s, get_operator(s, admin.id)))
     assert present(visitor, key).status_code == 303
-    run(lambda s: s.execute(update(tenant).values(status="suspended")))
+    run(lambda s: s.execute(update(Tenant).values(status="suspended")))
     world.state.audit_repeats.end_window(world.state.database)
     present(visitor, key)
     assert refusal(visitor) == PasskeyFailure.LOCKED_OUT

@@ -11,8 +11,8 @@ from blueprints.api.auth import get_access
 from blueprints.console.guard import find_sudo_form
 from restante.accounts.operators import Operator
 from restante.auth.login.links import LinkPurpose, create_link
+from restante.models.members import FormDraft
 from restante.permissions.roles import RULES, Role
-from restante.storage.tables.accounts import form_draft
 from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
@@ -124,13 +124,13 @@ def test_form_with_possibly_secret_field_is_not_saved(
     path = f"/inboxes/{world.agent('acme', 'anna', verbs('main')).id}/credentials/key"
     stale_browser.post(path, {"csrf": stale_browser.token(), **secret})
     assert "kept" not in stale_browser.answer.headers["Location"]
-    rows = world.state.database.run(lambda s: s.execute(select(form_draft)).all())
+    rows = world.state.database.run(lambda s: s.execute(select(FormDraft.__table__)).all())
     assert rows == []
 
 
 def test_draft_is_private_and_omits_the_csrf_token(stale_browser: Browser, world: World) -> None:
     stale_browser.send(INVITE, email="new@example.com")
-    (row,) = world.state.database.run(lambda s: s.execute(select(form_draft)).all())
+    (row,) = world.state.database.run(lambda s: s.execute(select(FormDraft.__table__)).all())
     assert stale_browser.token().encode() not in row.fields
     path = f"/sign-in/again/kept/{row.draft_id.hex()}"
     assert stale_browser.get(path).status_code == 200
@@ -140,7 +140,9 @@ def test_draft_is_private_and_omits_the_csrf_token(stale_browser: Browser, world
     assert stale_browser.post(INVITE, {"email": "c@example.com"}).status_code == 403, (
         "the CSRF token is required"
     )
-    assert len(world.state.database.run(lambda s: s.execute(select(form_draft)).all())) == 1
+    assert (
+        len(world.state.database.run(lambda s: s.execute(select(FormDraft.__table__)).all())) == 1
+    )
 
 
 def test_form_is_restored_after_oidc_reauthentication(visitor: Visitor, world: World) -> None:

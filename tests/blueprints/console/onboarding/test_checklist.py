@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from sqlalchemy import delete, update
 
+from restante.models.inbox import Inbox, InboxEvent
 from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
-from restante.storage.tables.inbox import agent_inbox, inbox
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -36,8 +36,8 @@ def test_checklist_follows_the_setup_and_stays_away(world: World, admin: Browser
     assert "3 of 4" in read_checklist(admin)
     agent.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1})
     assert read_checklist(admin) == ""
-    run(lambda s: s.execute(delete(agent_inbox)))  # As retention does.
-    run(lambda s: s.execute(update(inbox).values(oldest_cursor=1)))
+    run(lambda s: s.execute(delete(InboxEvent)))  # As retention does.
+    run(lambda s: s.execute(update(Inbox).values(oldest_cursor=1)))
     assert read_checklist(admin) == ""
 
 

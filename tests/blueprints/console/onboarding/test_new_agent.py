@@ -13,8 +13,8 @@ from restante.accounts.grants import get_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.auth.login.links import LinkPurpose, create_link
+from restante.models.auth import Credential
 from restante.permissions.roles import Role
-from restante.storage.tables.accounts import credential
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -47,7 +47,7 @@ def list_projects(world: World) -> list[str]:
 
 
 def count_credentials(world: World) -> int | None:
-    count = select(func.count()).select_from(credential)
+    count = select(func.count()).select_from(Credential)
     return world.state.database.run(lambda s: s.scalar(count))
 
 

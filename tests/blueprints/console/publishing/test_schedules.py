@@ -6,6 +6,7 @@ import pytest
 
 from restante.accounts.operators import Administrator, change_role, disable_operator
 from restante.audit.entries import IN_PROCESS
+from restante.ids import Prefix, decode_id
 from restante.permissions.roles import PermissionDenied, Role
 from restante.schedules.manage import (
     delete_schedule,
@@ -13,7 +14,6 @@ from restante.schedules.manage import (
     resume_schedule,
     update_schedule,
 )
-from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import audit_entries, make_operator, signed_in
 from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences

@@ -19,8 +19,8 @@ from restante.auth.oauth.device_flow import (
     poll_device_login,
     start_device_login,
 )
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import Role
-from restante.storage.tables.audit import audit_entry
 from tests.blueprints.console.support.html import Element, parse
 from tests.blueprints.support.world import World
 
@@ -143,7 +143,7 @@ def audit_entries(world: World) -> list[Any]:
     """Return all audit entries, oldest first."""
     return list(
         world.state.database.run(
-            lambda s: s.execute(select(audit_entry).order_by(audit_entry.c.at)).all()
+            lambda s: s.execute(select(AuditEntry.__table__).order_by(AuditEntry.at)).all()
         )
     )
 

@@ -8,12 +8,12 @@ from functools import cached_property
 from typing import Any
 
 from sqlalchemy import select, update
+from sqlalchemy.orm import Session
 
+from restante.ids import Prefix, decode_id, encode_id, new_id
+from restante.models.callbacks import Callback
 from restante.permissions.roles import Role
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.tables.webhooks import callback
 from restante.webhooks.attempts import insert_attempt
 from restante.webhooks.delivery import DeliveryResult, classify_status
 from restante.webhooks.excerpts import store_excerpt
@@ -72,7 +72,7 @@ class CallbackSetup:
 
     def row(self, callback_id: str) -> Any:
         raw = decode_id(Prefix.CALLBACK, callback_id)
-        query = select(callback).where(callback.c.callback_id == raw)
+        query = select(Callback.__table__).where(Callback.callback_id == raw)
         return self.world.state.database.run(lambda s: s.execute(query).one())
 
 
@@ -124,7 +124,7 @@ def add_attempts(world: World, callback_id: str, *statuses: int, event_id: str =
                 event_id=raw_event,
                 next_at=next_at,
             )
-        session.execute(update(callback).filter_by(callback_id=raw).values(values))
+        session.execute(update(Callback).filter_by(callback_id=raw).values(values))
         return encode_id(Prefix.ATTEMPT, attempt_id)
 
     return world.state.database.run(add)

@@ -6,8 +6,8 @@ from sqlalchemy import select
 
 from restante.audit.listing import list_entries
 from restante.auth.login.drafts import Draft, save_draft
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import operator_session
+from restante.ids import Prefix, encode_id
+from restante.models.members import MemberSession
 from tests.blueprints.console.support.browser import make_operator, signed_in
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.passkeys import make_passkey
@@ -25,7 +25,7 @@ def seed_resources(
     event = home.agent.get(f"A/inbox/{home.ids.rejected}").json
     who = make_operator(world, tenant, email=f"{name}@example.com")
     signed_in(world, who)
-    session = select(operator_session.c.session_id).where(operator_session.c.operator_id == who.id)
+    session = select(MemberSession.session_id).where(MemberSession.operator_id == who.id)
     raw = world.state.database.run(lambda s: s.execute(session).scalar_one())
     return home, {
         "session_id": encode_id(Prefix.SESSION, raw),

@@ -14,11 +14,11 @@ from sqlalchemy import update
 from blueprints.console.csv_format import escape_csv_cell
 from blueprints.console.tenant import audit
 from blueprints.console.tenant.audit import EXPORT_COLUMNS
+from restante import models
 from restante.accounts.names import display_names
 from restante.audit.chain import record_entry
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
 from restante.permissions.roles import Role
-from restante.storage.tables.audit import audit_entry
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import World, verbs
@@ -108,7 +108,9 @@ def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
     assert browser.page.one("a", rel="next").attributes["href"] == link
     world.state.database.run(
         lambda s: s.execute(
-            update(audit_entry).where(audit_entry.c.reason == "because").values(reason="another")
+            update(models.audit.AuditEntry)
+            .where(models.audit.AuditEntry.reason == "because")
+            .values(reason="another")
         )
     )
     browser.get(link)
@@ -137,7 +139,9 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     assert len(audit_entries(world)) == before
     world.state.database.run(
         lambda s: s.execute(
-            update(audit_entry).where(audit_entry.c.reason == "h").values(reason="H")
+            update(models.audit.AuditEntry)
+            .where(models.audit.AuditEntry.reason == "h")
+            .values(reason="H")
         )
     )
     browser.get("/audit/verification")

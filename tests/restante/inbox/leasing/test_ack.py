@@ -6,15 +6,14 @@ import pytest
 from sqlalchemy import select
 
 from restante.errors import NotFound, PayloadTooLarge, StaleClaim
+from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Release, settle_many
 from restante.inbox.runs import load_runs
 from restante.lifecycle import State
+from restante.models.inbox import EventContent, EventFailure, EventHistory
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.inbox import event_content
-from restante.storage.tables.quarantine import event_failure, event_history
 from testkit.factories import PAYLOAD, AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
@@ -46,10 +45,10 @@ def test_ack_drops_the_payload_and_writes_no_history(inbox: AgentInbox) -> None:
     one, two = inbox.take()
     inbox.ack(one)
     inbox.ack(two, b"{}")
-    query = select(event_content.c.payload, event_content.c.result)
+    query = select(EventContent.payload, EventContent.result)
     rows = inbox.run(lambda s: s.execute(query).all())
     assert sorted(rows, key=lambda row: row.result or b"") == [(None, None), (None, b"{}")]
-    for table in (event_history, event_failure):
+    for table in (EventHistory.__table__, EventFailure.__table__):
         assert inbox.run(lambda s, t=table: s.execute(select(t)).all()) == []
 
 

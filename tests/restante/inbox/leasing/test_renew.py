@@ -7,7 +7,7 @@ from sqlalchemy import select
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from restante.storage.tables.inbox import event_content
+from restante.models.inbox import EventContent
 from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
@@ -72,7 +72,7 @@ def test_renew_keeps_the_latest_progress(inbox: AgentInbox) -> None:
     inbox.renew(event, progress=b'{"done":1}')
     inbox.renew(event, progress=b'{"done":2}')
     inbox.renew(event)
-    query = select(event_content.c.progress)
+    query = select(EventContent.progress)
     assert inbox.run(lambda s: s.execute(query).scalar()) == b'{"done":2}'
 
 

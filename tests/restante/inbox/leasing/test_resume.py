@@ -5,20 +5,20 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from sqlalchemy import select
+from sqlalchemy import insert, select
 
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
+from restante.ids import new_id
 from restante.inbox import lapses
 from restante.inbox.failures import get_superseded_by, mark_superseded
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.publishing.receipts import get_receipt, watch_receipt
 from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import State
+from restante.models.members import FormDraft
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id
-from restante.storage.tables.accounts import form_draft
 from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.quarantine.factories import admin_of
 from tests.restante.snapshot import unchanged
@@ -230,13 +230,13 @@ def test_discarded_event_keeps_the_link_to_its_replacement(inbox: AgentInbox) ->
 def test_erasing_a_resumed_event_deletes_the_draft_of_its_amendment(inbox: AgentInbox) -> None:
     inbox.publish(max_attempts=1)
     event, admin = claim_and_sleep(inbox), admin_of(inbox.tenant, frozenset(TenantScope))
-    draft = form_draft.insert().values(
+    draft = insert(FormDraft).values(
         draft_id=new_id(), session_id=new_id(), action=event.told["event_id"], fields=b"[]"
     )
     inbox.run(lambda s: s.execute(draft.values(expires_at=database_now(s))))
     inbox.resume(FIRST, event)
     inbox.run(lambda s: erase_event(s, admin, event.id, "on request"))
-    assert inbox.run(lambda s: s.execute(select(form_draft)).all()) == []
+    assert inbox.run(lambda s: s.execute(select(FormDraft.__table__)).all()) == []
 
 
 def test_pause_allows_a_resumption_and_max_in_flight_does_not(inbox: AgentInbox) -> None:

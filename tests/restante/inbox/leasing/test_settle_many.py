@@ -1,10 +1,10 @@
 from __future__ import annotations
 
 from restante.errors import NotFound, StaleClaim
+from restante.ids import new_id
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew
 from restante.lifecycle import State
-from restante.storage.ids import new_id
 from testkit.factories import AgentInbox
 from tests.restante.snapshot import only_changing
 

@@ -7,11 +7,11 @@ from functools import partial
 import pytest
 from sqlalchemy import update
 
+from restante import models
 from restante.cache import LRUCache
 from restante.coordination.routing import find_candidates
 from restante.errors import InboxFull
 from restante.inbox.leasing.settle import Ack, Reject
-from restante.storage.tables.accounts import tenant as tenants
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from testkit.plans import statements_of
 from tests.restante.snapshot import unchanged
@@ -100,7 +100,7 @@ def test_default_limit_applies_when_the_agent_has_none(inbox: AgentInbox) -> Non
 
 
 def test_tenant_limit_applies_across_agents(inbox: AgentInbox, tenant: Tenant) -> None:
-    limit = update(tenants).values(max_pending=3)
+    limit = update(models.accounts.Tenant).values(max_pending=3)
     inbox.run(lambda s: s.execute(limit))
     other = tenant.agent()
     inbox.publish()
@@ -118,7 +118,7 @@ def limit_to(inbox: AgentInbox, owner: str, limit: int) -> None:
     if owner == "agent":
         inbox.set_limits(max_pending=limit)
     else:
-        inbox.run(lambda s: s.execute(update(tenants).values(max_pending=limit)))
+        inbox.run(lambda s: s.execute(update(models.accounts.Tenant).values(max_pending=limit)))
 
 
 @pytest.mark.parametrize("owner", ["agent", "tenant"])

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.coordination.turn import Turn, take_turn
 from restante.inbox.leasing.settle import Ack, Reject, Release
@@ -13,7 +14,6 @@ from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, Notification
-from restante.session import Session
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.inbox.test_statement_counts import record_statements

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyKeyReused
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
+from restante.models.inbox import IdempotencyKey
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.inbox import idempotency_key
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
 
@@ -84,7 +84,7 @@ def test_key_is_scoped_to_the_principal_and_compared_exactly(
 def test_key_outlives_its_events(inbox: AgentInbox) -> None:
     before = inbox.run(database_now)
     request(inbox)
-    row = inbox.run(lambda s: s.execute(idempotency_key.select()).one())
+    row = inbox.run(lambda s: s.execute(IdempotencyKey.__table__.select()).one())
     assert (row.expires_at - before).days >= 59
     pass_time(inbox.database, days=31)
     inbox.retain()

@@ -11,8 +11,8 @@ from sqlalchemy.orm import Session
 from restante.errors import InboxFull, RecipientRefused, ValidationFailed
 from restante.inbox import publish
 from restante.inbox.publishing.publication import Published
-from restante.storage.tables.accounts import tenant as tenants
-from restante.storage.tables.notifications import notification
+from restante.models.accounts import Tenant
+from restante.models.notifications import Notification
 from testkit.factories import AgentInbox
 from tests.restante.snapshot import unchanged
 
@@ -30,11 +30,13 @@ def put(session: Session, inbox: AgentInbox, **members: object) -> Published:
 
 def rename(session: Session, name: str) -> None:
     """The application's own change."""
-    session.execute(update(tenants).values(name=name))
+    session.execute(update(Tenant).values(name=name))
 
 
 def names(inbox: AgentInbox) -> list[str]:
-    return list(inbox.run(lambda s: s.connection().execute(tenants.select()).all())[0])[1:2]
+    return list(inbox.run(lambda s: s.connection().execute(Tenant.__table__.select()).all())[0])[
+        1:2
+    ]
 
 
 def test_sequence_numbers_are_assigned_at_once(inbox: AgentInbox, session: Session) -> None:
@@ -58,7 +60,7 @@ def test_rollback_discards_events_and_notifications(inbox: AgentInbox, session: 
         session.commit()
     put(session, inbox)
     session.commit()
-    notifications = inbox.run(lambda s: s.execute(notification.select()).all())
+    notifications = inbox.run(lambda s: s.execute(Notification.__table__.select()).all())
     assert (len(notifications), inbox.inbox_row().head) == (1, 1)
 
 

@@ -11,10 +11,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, create_engine, update
+from sqlalchemy import Engine, create_engine, delete, update
 from sqlalchemy.engine import make_url
 from sqlalchemy.orm import Session
 
+from restante import models
 from restante.context import EngineContext, Limits
 from restante.errors import (
     InsufficientScope,
@@ -25,8 +26,7 @@ from restante.errors import (
 )
 from restante.inbox import Published, message, producer_of, publish
 from restante.lifecycle import State
-from restante.storage.tables.accounts import granted_scope, principal
-from restante.storage.tables.accounts import tenant as tenants
+from restante.models.accounts import Client, GrantedScope
 from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
 from tests.support.databases import TestDatabase
@@ -55,7 +55,7 @@ def put(session: Session, inbox: AgentInbox, **members: Any) -> Published:
 
 def rename(session: Session) -> None:
     """The application's own change."""
-    session.execute(update(tenants).values(name="new"))
+    session.execute(update(models.accounts.Tenant).values(name="new"))
 
 
 def test_application_changes_and_events_are_atomic(engine: Engine, inbox: AgentInbox) -> None:
@@ -138,11 +138,11 @@ def test_producer_reflects_current_status_and_scopes(inbox: AgentInbox, tenant: 
             with pytest.raises(NotFound):
                 producer_of(session, name)
     service = tenant.service
-    gone = granted_scope.delete().where(granted_scope.c.principal_id == service.id)
+    gone = delete(GrantedScope).where(GrantedScope.principal_id == service.id)
     inbox.run(lambda s: s.connection().execute(gone))
     with Session(inbox.database.engine) as session, pytest.raises(InsufficientScope):
         put(session, inbox)
-    off = update(principal).where(principal.c.principal_id == service.id).values(status="disabled")
+    off = update(Client).where(Client.principal_id == service.id).values(status="disabled")
     inbox.run(lambda s: s.connection().execute(off))
     with Session(inbox.database.engine) as session, pytest.raises(NotFound):
         producer_of(session, service.public_id)

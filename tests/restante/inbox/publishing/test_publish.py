@@ -5,17 +5,17 @@ from datetime import datetime, timedelta
 import orjson
 import pytest
 from sqlalchemy import func, select
+from sqlalchemy.orm import Session
 
 from restante.errors import InsufficientScope, RecipientRefused, ValidationFailed
+from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
+from restante.models.inbox import EventContent, InboxEvent
+from restante.models.notifications import Notification
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import agent_inbox, event_content
-from restante.storage.tables.notifications import notification
 from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
@@ -39,9 +39,9 @@ def test_fan_out_stores_the_same_content_in_each_inbox(inbox: AgentInbox, tenant
     for box in boxes:
         found = box.run(
             lambda s, box=box: s.execute(
-                select(event_content.c.payload, event_content.c.options)
-                .where(event_content.c.recipient_id == box.id)
-                .order_by(event_content.c.sequence_number)
+                select(EventContent.payload, EventContent.options)
+                .where(EventContent.recipient_id == box.id)
+                .order_by(EventContent.sequence_number)
             ).all()
         )
         assert [tuple(row) for row in found] == [(long, None), (short, None), (long, None)]
@@ -213,7 +213,7 @@ def test_rejected_publication_rolls_back_its_batch(
 
 def test_notification_is_sent_only_on_commit(inbox: AgentInbox) -> None:
     def count(session: Session) -> int:
-        return session.execute(select(func.count()).select_from(notification)).scalar_one()
+        return session.execute(select(func.count()).select_from(Notification)).scalar_one()
 
     notifications: list[object] = []
     inbox.database.context.on_notify = notifications.append
@@ -236,7 +236,7 @@ def test_notification_is_sent_only_on_commit(inbox: AgentInbox) -> None:
 
 def test_every_inbox_row_has_a_content_row(inbox: AgentInbox) -> None:
     inbox.publish_many(inbox.publication() for _ in range(3))
-    for table in (agent_inbox, event_content):
+    for table in (InboxEvent.__table__, EventContent.__table__):
         keys = select(table.c.recipient_id, table.c.sequence_number).order_by(
             table.c.sequence_number
         )

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from restante.ids import Prefix, encode_id
 from restante.inbox.publishing import receipts
 from restante.inbox.publishing.receipts import ReceiptQuery, list_receipts
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import TenantScope
-from restante.storage.ids import Prefix, encode_id
 from testkit.factories import AgentInbox, Tenant, pass_time
 
 

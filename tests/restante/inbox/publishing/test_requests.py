@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
+from restante import models
 from restante.errors import IdempotencyKeyReused, InboxFull, RecipientRefused
+from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.requests import publish_requests
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
-from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.accounts import tenant as tenants
 from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.snapshot import unchanged
 from tests.support.groups import publish_request, run_group
@@ -112,7 +112,11 @@ def test_recipient_is_checked_for_the_project_of_each_request(inbox: AgentInbox)
 
 def test_full_tenant_does_not_fail_the_requests_of_other_tenants(inbox: AgentInbox) -> None:
     foreign = make_tenant(inbox.database).agent()
-    limited = update(tenants).where(tenants.c.tenant_id == inbox.tenant.id).values(max_pending=1)
+    limited = (
+        update(models.accounts.Tenant)
+        .where(models.accounts.Tenant.tenant_id == inbox.tenant.id)
+        .values(max_pending=1)
+    )
     inbox.run(lambda session: session.execute(limited))
     group = [publish_request(inbox), publish_request(inbox), publish_request(foreign)]
     first, postponed, third = run_group(inbox, publish_requests, *group)

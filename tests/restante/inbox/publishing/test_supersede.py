@@ -8,7 +8,7 @@ from restante.errors import InboxFull
 from restante.inbox.publishing import supersede
 from restante.inbox.publishing.publication import Published
 from restante.lifecycle import State
-from restante.storage.tables.inbox import supersede_key as noted
+from restante.models.inbox import SupersedeKey
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import changed_events, snapshot, unchanged
 
@@ -22,7 +22,7 @@ def states(inbox: AgentInbox, *events: Published) -> list[State | None]:
 
 
 def rows(inbox: AgentInbox) -> int:
-    return len(inbox.run(lambda s: s.execute(noted.select()).all()))
+    return len(inbox.run(lambda s: s.execute(SupersedeKey.__table__.select()).all()))
 
 
 def test_older_event_is_cancelled_as_superseded(inbox: AgentInbox) -> None:

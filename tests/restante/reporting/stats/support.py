@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from restante.accounts.clients import Client, find_client
+from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
-from restante.storage.ids import Prefix, encode_id
 from testkit.factories import AgentInbox
 from tests.restante.reporting.test_inbox_list import operator
 

@@ -7,11 +7,11 @@ from datetime import datetime, timedelta
 import pytest
 
 from restante.instrumentation import EngineMetric, Measurement, MetricSource
+from restante.models.stats import LATENCY_COLUMNS
 from restante.reporting.stats.counters import LATENCY_BUCKETS_MS, ActivityCounts, CounterBuffer
 from restante.reporting.stats.depths import Depth
 from restante.reporting.stats.drain import DrainEstimate, Trend, estimate_drain
 from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE, DepthSample, HistorySlot
-from restante.storage.tables.stats import LATENCY_COLUMNS
 
 NOW = datetime(2026, 11, 30, 12)
 

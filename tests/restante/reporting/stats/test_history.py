@@ -11,6 +11,8 @@ from sqlalchemy import delete, func, select
 
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack
+from restante.models.notifications import Notification
+from restante.models.stats import COUNTER_COLUMNS, InboxHistory, TenantHistory
 from restante.reporting.stats import arrivals
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import CounterBuffer
@@ -26,8 +28,6 @@ from restante.reporting.stats.series import (
 from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now
-from restante.storage.tables.notifications import notification
-from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history, tenant_history
 from restante_server.jobs.stats import record_arrivals, write_sample
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.reporting.stats.support import find_agent, load_points
@@ -71,7 +71,7 @@ def pending(points: list[ChartPoint]) -> list[int | None]:
 def count_rows(inbox: AgentInbox, span_seconds: int) -> tuple[int, ...]:
     queries = [
         select(func.count()).select_from(table).where(table.c.span_seconds == span_seconds)
-        for table in (inbox_history, tenant_history)
+        for table in (InboxHistory.__table__, TenantHistory.__table__)
     ]
     return inbox.run(lambda s: tuple(s.execute(q).scalar_one() for q in queries))
 
@@ -158,7 +158,7 @@ def test_running_sampler_notices_every_kind_of_change(
     inbox.reject(claimed)
     assert sample_again() == (1, 1, 0, 1)
     inbox.discard(claimed.id)
-    inbox.run(lambda s: s.execute(delete(notification)))  # The pruner was first.
+    inbox.run(lambda s: s.execute(delete(Notification)))  # The pruner was first.
     assert sample_again() == (1, 1, 0, 0)
     inbox.ack(inbox.take_one())  # The process crashes before it saves its counts.
     assert sample_again(QUARTER_HOUR) == (0, 1, 0, 0)
@@ -243,7 +243,7 @@ def test_late_arrivals_are_not_written_to_expired_slots(inbox: AgentInbox) -> No
     publish(inbox, 1)
     pass_time(inbox.database, days=2)
     record_arrivals(make_job("sampler", inbox.database))
-    spans = select(inbox_history.c.span_seconds)
+    spans = select(InboxHistory.span_seconds)
     assert inbox.run(lambda s: s.scalars(spans).all()) == [TWO_HOURS]
 
 

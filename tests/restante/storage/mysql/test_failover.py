@@ -9,10 +9,10 @@ from typing import Any, Self, cast
 import pymysql
 import pytest
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from app import create_app
 from restante.errors import OutcomeUnknown
-from restante.session import Session
 from restante.storage.failures import Refusal, classify
 from restante.storage.mysql.failover import (
     PROBE_TIMEOUT_SECONDS,

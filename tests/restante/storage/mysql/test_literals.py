@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -87,7 +88,7 @@ def test_insert_stores_what_the_cursor_stores(
     fill(connection, rows)
     expected = execute(connection, SELECT)
     execute(connection, "ROLLBACK")  # empties the table
-    BulkInsert(SAMPLE, *COLUMNS).defer(Session(bind=connection), rows)
+    BulkInsert(Mock(__table__=SAMPLE), *COLUMNS).defer(Session(bind=connection), rows)
     assert execute(connection, SELECT) == expected == rows
 
 

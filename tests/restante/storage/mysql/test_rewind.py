@@ -19,16 +19,15 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.errors import DatabaseRewound, OutcomeUnknown, Overloaded
+from restante.ids import new_id, new_ids
 from restante.inbox import publish
+from restante.models.database import CommitMark, DatabaseEpoch
+from restante.models.inbox import Inbox
 from restante.notifications.registry import record_heartbeat
 from restante.operations import incarnation
 from restante.storage.clock import database_now
-from restante.storage.ids import new_id, new_ids
 from restante.storage.mysql import rewind
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
-from restante.storage.tables import stats
-from restante.storage.tables.inbox import inbox as inbox_table
-from restante.storage.tables.stats import commit_mark
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant
 from testkit.plans import cost_of_transactions
@@ -54,16 +53,16 @@ def execute(inbox: AgentInbox, statement: Any) -> Any:
 
 
 def load_marks(inbox: AgentInbox) -> list[dict[str, Any]]:
-    return [dict(row) for row in execute(inbox, select(commit_mark)).mappings()]
+    return [dict(row) for row in execute(inbox, select(CommitMark.__table__)).mappings()]
 
 
 @contextmanager
 def lost(inbox: AgentInbox) -> Iterator[None]:
     marks = load_marks(inbox)
     yield
-    execute(inbox, delete(commit_mark))
+    execute(inbox, delete(CommitMark))
     if marks:
-        execute(inbox, insert(commit_mark).values(marks))
+        execute(inbox, insert(CommitMark).values(marks))
 
 
 COMMITS: dict[str, Callable[[AgentInbox, Any], object]] = {
@@ -72,8 +71,7 @@ COMMITS: dict[str, Callable[[AgentInbox, Any], object]] = {
     "ack": lambda inbox, event: inbox.ack(event),
     "other statement": lambda inbox, _: inbox.set_limits(paused=True),
     "ORM session": lambda inbox, _: inbox.database.run(
-        lambda session: session.execute(update(inbox_table).values(head=9)),
-        open_session=lambda info: Session(inbox.database.engine, info=info),
+        lambda session: session.execute(update(Inbox).values(head=9)),
     ),
 }
 
@@ -129,11 +127,11 @@ def test_replacement_worker_notices_the_loss(inbox: AgentInbox) -> None:
 
 
 def test_return_to_an_earlier_incarnation_is_a_loss(inbox: AgentInbox) -> None:
-    before = execute(inbox, select(stats.incarnation)).mappings().one()
+    before = execute(inbox, select(DatabaseEpoch.__table__)).mappings().one()
     inbox.run(incarnation.begin)
     process = start_process(inbox)
     process.run(database_now)
-    execute(inbox, update(stats.incarnation).values(dict(before)))
+    execute(inbox, update(DatabaseEpoch).values(dict(before)))
     with pytest.raises(DatabaseRewound):
         process.run(database_now)
 
@@ -148,7 +146,7 @@ def test_reads_rollbacks_and_bookkeeping_leave_no_mark(inbox: AgentInbox) -> Non
     process = start_process(inbox)
 
     def write_and_fail(session: Session) -> None:
-        session.connection().execute(update(inbox_table).values(head=9))
+        session.connection().execute(update(Inbox).values(head=9))
         raise ZeroDivisionError
 
     for _ in range(inbox.database.engine.pool.checkedin()):
@@ -156,7 +154,7 @@ def test_reads_rollbacks_and_bookkeeping_leave_no_mark(inbox: AgentInbox) -> Non
             process.run(write_and_fail)
     process.page()
     assert process.take() == []
-    execute(process, update(inbox_table).where(inbox_table.c.head < 0).values(head=0))
+    execute(process, update(Inbox).where(Inbox.head < 0).values(head=0))
     process.run(lambda session: record_heartbeat(session, new_id()))
     assert load_marks(inbox) == []
 
@@ -175,7 +173,7 @@ def test_commit_with_unknown_outcome_raises_no_alarm(inbox: AgentInbox, *, commi
             raise pymysql.OperationalError(2013, "Lost connection")
 
         driver.commit = lose_connection
-        session.connection().execute(update(inbox_table).values(head=9))
+        session.connection().execute(update(Inbox).values(head=9))
 
     with pytest.raises(OutcomeUnknown):
         process.run(write)
@@ -216,7 +214,7 @@ def test_process_remembers_a_bounded_number_of_marks(inbox: AgentInbox) -> None:
 def test_check_reads_few_rows_among_many_marks(inbox: AgentInbox) -> None:
     old = {"commit_number": 1, "marked_at": inbox.run(database_now)}
     execute(
-        inbox, insert(commit_mark).values([old | {"connection_id": key} for key in new_ids(500)])
+        inbox, insert(CommitMark).values([old | {"connection_id": key} for key in new_ids(500)])
     )
     detector = RewindDetector()
     inbox.database.detect_rewinds(detector)
@@ -262,13 +260,13 @@ def lose_deadlock(connection: Connection, locked_inbox_id: bytes) -> None:
     keys = new_ids(200)  # The server rolls back the transaction that has changed fewer rows.
     marks = [{"connection_id": key, "commit_number": 1} for key in keys]
     lock_inbox = (
-        select(inbox_table).where(inbox_table.c.recipient_id == locked_inbox_id).with_for_update()
+        select(Inbox.__table__).where(Inbox.recipient_id == locked_inbox_id).with_for_update()
     )
     with connection.engine.connect() as winner, ThreadPoolExecutor(1) as pool:
-        winner.execute(insert(commit_mark).values(marked_at=text("NOW()")), marks)
+        winner.execute(insert(CommitMark).values(marked_at=text("NOW()")), marks)
         waiting = pool.submit(winner.execute, lock_inbox)
         with pytest.raises(OperationalError, match="1213"):
-            connection.execute(delete(commit_mark).where(commit_mark.c.connection_id == keys[0]))
+            connection.execute(delete(CommitMark).where(CommitMark.connection_id == keys[0]))
         waiting.result()
 
 

@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import ColumnElement
+from sqlalchemy import ColumnElement, SQLColumnExpression
 
 from restante.errors import NotFound
 
@@ -146,12 +146,12 @@ def is_self_test(raw_id: bytes | None) -> bool:
     return raw_id is not None and raw_id.startswith(_SELF_TEST_PREFIX)
 
 
-def not_self_test(column: ColumnElement[Any]) -> ColumnElement[bool]:
+def not_self_test(column: SQLColumnExpression[Any]) -> ColumnElement[bool]:
     """Return the SQL condition that excludes the ids of self-tests."""
     return ~column.between(_FIRST, _LAST)
 
 
-def expired_self_test(column: ColumnElement[Any], now: datetime) -> ColumnElement[bool]:
+def expired_self_test(column: SQLColumnExpression[Any], now: datetime) -> ColumnElement[bool]:
     """Return the SQL condition that selects the ids of self-tests that have expired by `now`."""
     return column.between(_FIRST, _self_test_prefix_at(now) + bytes(7))
 

@@ -1,45 +1,33 @@
-"""The metadata and the column types that all tables share."""
+"""The column types that the models share."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
-from typing import Any, TypeVar
+from enum import StrEnum
+from typing import Any, TypeAlias, TypeVar
 
 from sqlalchemy import (
     BigInteger,
+    ColumnElement,
     DateTime,
     Dialect,
     Integer,
     LargeBinary,
-    MetaData,
+    Select,
     String,
-    Table,
+    Text,
     TypeDecorator,
+    type_coerce,
 )
 from sqlalchemy.dialects import mysql
-from sqlalchemy.schema import SchemaItem
+from sqlalchemy.orm import QueryableAttribute
 from sqlalchemy.types import BINARY, NullType, TypeEngine
 
 T = TypeVar("T")
 
-TABLE_PREFIX = "restante_"
-"""Starts every table name, so that Restante can share a database with another application."""
-
-metadata = MetaData(
-    naming_convention={
-        "ix": "ix_%(table_name)s_%(column_0_N_name)s",
-        "uq": "uq_%(table_name)s_%(column_0_N_name)s",
-        "ck": "ck_%(table_name)s_%(constraint_name)s",
-        "pk": "pk_%(table_name)s",
-    }
-)
-
-# utf8mb4_bin ignores trailing spaces, so text that must be unique is stored as a Hash.
-TABLE_OPTIONS: dict[str, Any] = {
-    "mysql_engine": "InnoDB",
-    "mysql_default_charset": "utf8mb4",
-    "mysql_collate": "utf8mb4_bin",
-}
+AnySelect: TypeAlias = "Select[*tuple[Any, ...]]"
+"""A query with any columns."""
 
 Id = BINARY(16)
 """A UUIDv7 as its 16 bytes."""
@@ -58,11 +46,6 @@ Serial = BigInteger().with_variant(Integer, "sqlite")
 
 Blob = LargeBinary().with_variant(mysql.MEDIUMBLOB(), "mysql", "mariadb")
 """Up to 16 MiB of raw bytes."""
-
-
-def define_table(name: str, *items: SchemaItem, **options: Any) -> Table:
-    """Add a table to `metadata`, with the storage options that every table needs."""
-    return Table(name, metadata, *items, **TABLE_OPTIONS, **options)
 
 
 def ascii_text(length: int) -> TypeEngine[str]:
@@ -88,6 +71,51 @@ class ConvertedType(TypeDecorator[Any]):
     def process_result_value(self, value: Any, dialect: Dialect) -> Any:
         """Convert a value from the driver."""
         return self.if_null if value is None else self.convert(value)
+
+
+class ConvertedText(TypeDecorator[T]):
+    """A text column whose values are Python objects.
+
+    Args:
+        stored: The type in the database.
+        load: Converts the stored text, such as a `StrEnum` class or `json.loads`.
+        dump: Converts a value to text.
+        if_null: The value that NULL stands for. It must be immutable.
+    """
+
+    impl: Any = Text
+    cache_ok = True
+
+    def __init__(
+        self,
+        stored: TypeEngine[str],
+        load: Callable[[str], T],
+        dump: Callable[[T], str] = str,
+        if_null: T | None = None,
+    ) -> None:
+        self.impl = self.stored = stored
+        self.load, self.dump, self.if_null = load, dump, if_null
+
+    def process_bind_param(self, value: T | None, dialect: Dialect) -> str | None:
+        return None if value is None or value == self.if_null else self.dump(value)
+
+    def process_result_value(self, value: str | None, dialect: Dialect) -> T | None:
+        return self.if_null if value is None else self.load(value)
+
+
+def enum_text(enum: type[StrEnum], length: int) -> TypeEngine[StrEnum]:
+    """Return the type of a column that holds the values of an enum."""
+    return ConvertedText(ascii_text(length), enum)
+
+
+def json_list(*, if_null: tuple[()] | None = None) -> TypeEngine[tuple[Any, ...]]:
+    """Return the type of a JSON array. It is a tuple, because SQLAlchemy misses changes in place."""
+    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), json.dumps, if_null)
+
+
+def as_stored(column: ColumnElement[Any] | QueryableAttribute[Any]) -> ColumnElement[Any]:
+    """Return a column of any type without its conversion, for copies and compiled statements."""
+    return type_coerce(column, getattr(column.type, "stored", column.type)).label(column.key)
 
 
 def not_null(value: T | None) -> T:

@@ -1,0 +1,67 @@
+"""The model of schedules, which publish an event at the times that a cron expression gives."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from sqlalchemy import (
+    CheckConstraint,
+    Index,
+    String,
+    UniqueConstraint,
+)
+from sqlalchemy.orm import Mapped, mapped_column
+
+from restante.models.base import Model
+from restante.models.types import Blob, Id, ascii_text
+
+
+class Schedule(Model):
+    """One schedule.
+
+    The table does not grow with time: an occurrence only updates its schedule's row, and deleting a
+    schedule deletes the row.
+    """
+
+    __tablename__ = "restante_schedule"
+
+    schedule_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    tenant_id: Mapped[bytes] = mapped_column(Id)
+    project_id: Mapped[bytes] = mapped_column(Id)
+    created_by: Mapped[str] = mapped_column(ascii_text(64))
+    """The public id of the agent or service that is the producer of the events."""
+    created_at: Mapped[datetime]
+    name: Mapped[str] = mapped_column(String(190))
+    cron: Mapped[str] = mapped_column(ascii_text(255))
+    timezone: Mapped[str] = mapped_column(ascii_text(64))
+    coalesces: Mapped[bool]
+    """Whether an occurrence supersedes the earlier ones."""
+    event_type: Mapped[str] = mapped_column(String(128))
+    event_fields: Mapped[bytes] = mapped_column(Blob)
+    """JSON: the recipients and the other fields of the publication (see schedules/template.py)."""
+    payload: Mapped[bytes] = mapped_column(Blob)
+    """The JSON exactly as it was received."""
+    occurrence_bytes: Mapped[int]
+    """About how many bytes an occurrence writes. It limits the occurrences per transaction."""
+    next_at: Mapped[datetime | None]
+    """The earliest occurrence that is not published yet. NULL means that the schedule is paused."""
+    due_at: Mapped[datetime | None]
+    """When to try to publish it. This is later than next_at after a failed attempt or an update."""
+    last_published_at: Mapped[datetime | None]
+    paused_reason: Mapped[str | None] = mapped_column(String(500))
+    """Set if the schedule paused itself."""
+    delayed_reason: Mapped[str | None] = mapped_column(String(500))
+    """Set after a failed attempt, until the occurrence is published."""
+
+    __table_args__ = (
+        CheckConstraint("(next_at IS NULL) = (due_at IS NULL)", name="paused_has_no_timer"),
+        UniqueConstraint("created_by", "name"),
+        # Finds the schedules that are due.
+        Index(None, "due_at"),
+        # Lists a tenant's schedules.
+        Index(None, "tenant_id", "schedule_id"),
+        # Finds a tenant's paused schedules.
+        Index(None, "tenant_id", "next_at"),
+        # Lists a creator's schedules.
+        Index(None, "created_by", "schedule_id"),
+    )
