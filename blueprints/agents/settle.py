@@ -409,6 +409,7 @@ class RenewResponse(ResponseModel):
         description="Whether cancellation was requested. If true, stop working and release the "
         "event."
     )
+    superseded: bool = Field(description="Whether a newer event has the same `supersedes_key`.")
     deadline_passed: bool = Field(description="Whether the event's `expires_at` has passed.")
 
 
@@ -444,6 +445,7 @@ class SettleResult(ResponseModel):
     claim_expires_at: UtcTimestamp | None = None
     lease_remaining_ms: int | None = None
     cancel_requested: bool | None = None
+    superseded: bool | None = None
     deadline_passed: bool | None = None
 
 
@@ -651,6 +653,7 @@ def reject_event(
             "claim_expires_at": schemas.LATER,
             "lease_remaining_ms": 60000,
             "cancel_requested": False,
+            "superseded": False,
             "deadline_passed": False,
         }
     },

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -19,8 +20,11 @@ UNKNOWN_TYPE = "unknown"
 """Replaces a provider's type that is missing or invalid."""
 MAX_KEY_LENGTH = 200
 """The limit for the ordering key of any event."""
+DRAFT_TITLE = re.compile(r"\[?(wip|draft)[]:]", re.IGNORECASE)
+"""In Gitea and Forgejo, a draft becomes ready when this is removed from its title."""
 
-_GITHUB_MESSAGE_ENDINGS = ("_comment", "pull_request_review", "pull_request_review_thread")
+_GITEA_SCHEMES = (Scheme.GITEA, Scheme.FORGEJO)
+_FORGE_MESSAGE_ENDINGS = ("_comment", "pull_request_review", "pull_request_review_thread")
 _RESULT_MARKER = "<!-- restante:"
 """How `restante-agent github-comment` starts a comment, which may carry a person's name."""
 _SLACK_MESSAGE_TYPES = ("message", "app_mention", "reaction_added", "reaction_removed")
@@ -70,9 +74,12 @@ def describe_delivery(
         name = name or kind.replace("event_callback", "")  # Some notices wrap no event.
         if read("/event/type") in _SLACK_MESSAGE_TYPES and _is_from_slack_app(body):
             own_message = OWN_MESSAGE_DETAIL
-    elif scheme is Scheme.GITHUB and name.endswith(_GITHUB_MESSAGE_ENDINGS):
+    elif scheme in (Scheme.GITHUB, *_GITEA_SCHEMES) and name.endswith(_FORGE_MESSAGE_ENDINGS):
         is_result = (read("/comment/body") or "").startswith(_RESULT_MARKER)
         own_message = BOT_DETAIL if is_result or read("/sender/type") == "Bot" else None
+    elif scheme in _GITEA_SCHEMES and DRAFT_TITLE.match(read("/changes/title/from") or ""):
+        is_ready = name == "pull_request" and not body.find("/pull_request/draft")
+        actions += ["ready_for_review"] if is_ready else []
     elif name == "merge_request" and read("/object_attributes/oldrev"):
         actions.append("push")  # GitLab calls both a push and a new label an update.
     if not (title := read(source.title_from)) and (title := read(*provider.titles)) and actions:

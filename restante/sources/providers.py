@@ -78,7 +78,7 @@ _GITEA = replace(
     label="Gitea",
     type_from="X-Gitea-Event",
     hmac_header="X-Gitea-Signature",
-    push_types=(*_CHANGED, "pull_request.synchronized"),
+    push_types=(*_CHANGED, "pull_request.synchronized", "pull_request.ready_for_review"),
 )
 # https://prometheus.io/docs/alerting/latest/configuration/#webhook_config
 _ALERTMANAGER = Provider(

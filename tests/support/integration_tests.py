@@ -36,6 +36,7 @@ BY_PURPOSE = {
 FILES = set[Path]().union(*map(list_files, BY_PURPOSE.values()))
 
 SINGLE_TESTS = {
+    TESTS / "acceptance/test_gitea_review.py": ("test_private_pull_request",),
     TESTS / "docs/test_guides.py": ("README.md", "docs/get-started/"),
     TESTS / "sdk/harness/test_listen.py": ("test_uses_the_users_provider",),
 }

@@ -121,6 +121,7 @@ class SettleResult(TypedDict, total=False):
     claim_expires_at: str | None
     lease_remaining_ms: int
     cancel_requested: bool
+    superseded: bool
     deadline_passed: bool
 
 
@@ -401,6 +402,7 @@ def _renew(session: Session, settlement: Renew, row: LockedEvent, now: datetime)
         "claim_expires_at": format_timestamp(lease_end),
         "lease_remaining_ms": max(0, int((lease_end - now).total_seconds() * 1000)),
         "cancel_requested": bool(row.cancel_requested),
+        "superseded": bool(row.superseded),
         "deadline_passed": lifecycle.has_passed(row.expires_at, now),
     }
 

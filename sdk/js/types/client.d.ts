@@ -244,7 +244,7 @@ export class Client {
   /** Move an event to quarantine (the dead-letter queue). Throws StaleClaim. */
   reject(eventId: string, claimGeneration: number, options: { reason: string; run?: wire.RunReport }): Promise<{ status: wire.EventStatus }>;
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
-  renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject; run?: wire.RunReport }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; deadline_passed: boolean; sent_at: number }>;
+  renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject; run?: wire.RunReport }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; superseded: boolean; deadline_passed: boolean; sent_at: number }>;
   /** Ack, release, reject and renew several events. Each item succeeds or fails alone, so check every `error`. */
   settle(settlements: wire.SettleRequest): Promise<SettleResult[]>;
   /**

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner, Result
 
 from examples.pull_requests.fake_github import NAME
-from restante_agent.cli.github.comment import github_comment, warn_without_token
+from restante_agent.cli.comment import github_comment
+from restante_agent.forges.api import ForgeApi, warn_without_token
 from tests.support.github import LOST_RESPONSE, REVIEW, TOKEN, FailingGitHub, serve_github
 from tests.support.scripted_model import Json
 
@@ -62,7 +64,7 @@ def test_only_a_signed_webhook_chooses_where_to_post(github: FailingGitHub) -> N
         {"payload": {"repository": {"full_name": "example/.."}, "issue": {"number": 2}}},
         {"payload": {"repository": {"full_name": NAME}, "issue": {"number": "2/../1"}}},
     ):
-        assert "not a GitHub webhook" in post(github, changes).output
+        assert "not a GitHub, Gitea or Forgejo webhook" in post(github, changes).output
     assert github.comments == {1: [], 2: []}
 
 
@@ -72,3 +74,23 @@ def test_missing_token_is_reported_in_advance(
 ) -> None:
     warn_without_token(github.variables | {"GH_TOKEN": token})
     assert ("gh auth login" in caplog.text) is not bool(token)
+
+
+@pytest.mark.parametrize("forge", ["GITEA", "FORGEJO"])
+def test_other_forges_use_only_their_own_url_and_token(github: FailingGitHub, forge: str) -> None:
+    event, url, token = {"type": f"{forge.lower()}.issues"}, f"{forge}_URL", f"{forge}_TOKEN"
+    for variables, missing in (
+        ({url: "", token: TOKEN}, url),
+        ({url: "http://localhost.example.com", token: TOKEN}, url),
+        ({url: "https://me:PRIVATE@example.com", token: TOKEN}, url),
+        ({url: github.variables["GITHUB_API_URL"], token: ""}, token),
+    ):
+        result = post(github, event, **variables)
+        assert (result.exit_code, f"Set {missing}" in result.output) == (69, True)
+        assert "PRIVATE" not in result.output
+
+
+def test_search_ends_if_every_page_has_all_comments(github: FailingGitHub) -> None:
+    page = [{"id": number} for number in range(100)]
+    with patch.object(ForgeApi, "send", side_effect=[page, page, {"html_url": "the comment"}]):
+        assert post(github).output == "Posted the comment\n"

@@ -17,9 +17,14 @@ import pytest
 from click.testing import CliRunner
 
 from examples.pull_requests.fake_github import NAME, commit
+from restante.sources.delivery import DRAFT_TITLE
+from restante.sources.providers import PROVIDERS
 from restante_agent.api_types.leases import Ack, Reject
 from restante_agent.cli.harness.review import PullRequestReviewer, Repository
 from restante_agent.cli.listen import listen
+from restante_agent.errors import RestanteError
+from restante_agent.forges import pull_requests
+from restante_agent.forges.forge import FORGES
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage
 from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.github_bodies import find_body
@@ -37,12 +42,24 @@ class ReadingHandler:
 
     harness: SimpleNamespace
     prompt: str = ""
+    event_text: str = ""
 
     def __call__(self, _: Delivery) -> Ack:
         return Ack({p.name: p.read_text() for p in self.harness.folder.rglob("*") if p.is_file()})
 
 
-def review(root: Path, changes: Json, url: str = "", denied: Sequence[str] = ()) -> Any:
+def build_client() -> Mock:
+    """Return a client whose `events` are on the second page of its inbox."""
+    client = Mock(events=[])
+    pages = {None: Mock(events=[], next_cursor=1), 1: Mock(events=client.events, has_more=False)}
+    client.read.side_effect = lambda cursor, **_: pages[cursor]
+    client.event.side_effect = lambda event_id: client.events[int(event_id)]
+    return client
+
+
+def review(
+    root: Path, changes: Json, url: str = "", denied: Sequence[str] = (), client: Mock | None = None
+) -> Any:
     """Push a commit, and return the files that the model would see or the event's other ending."""
     body = deepcopy(skip_if_unavailable(lambda: find_body("pull_request", "synchronize")).payload)
     pull, producer = body["pull_request"], {"kind": "source", "signed": True}
@@ -65,14 +82,24 @@ def review(root: Path, changes: Json, url: str = "", denied: Sequence[str] = ())
     handler = cast("Any", ReadingHandler(harness))
     environ = {"PATH": os.environ["PATH"], "HOME": str(root)}
     repository = Repository.parse(url or str(root / NAME))
-    reviewer = PullRequestReviewer(handler, repository, ["friEnd"], environ)
+    client = client or build_client()
+    reviewer = PullRequestReviewer(handler, client, repository, ["friEnd"], environ)
     lease = {"lease_remaining_ms": 60_000, "claim_generation": 1, "attempts": 1}
-    delivery = Delivery(Mock(**raw, **lease, raw=raw, cancel_requested=False))
+    delivery = Delivery(
+        Mock(
+            **raw | {"producer": None, "ordering_key": "a"},
+            **lease,
+            raw=raw,
+            cancel_requested=False,
+        )
+    )
     match reviewer(delivery):
         case Reject():
             return "reject"
         case Ack(result=files):
             assert not list(folder.iterdir())
+            ending = {"status": "completed", "result": files, "progress": delivery.progress}
+            client.events.append(Mock(event_id=str(len(client.events)), ordering_key="a", **ending))
             return "skip" if delivery.skipped else files
     return None
 
@@ -85,6 +112,11 @@ def review(root: Path, changes: Json, url: str = "", denied: Sequence[str] = ())
         ({"type": "github.ping"}, "skip"),
         ({"payload.action": "labeled"}, "skip"),
         ({"payload.pull_request.draft": True}, "skip"),
+        ({"payload.pull_request.state": "closed"}, "skip"),
+        ({"type": "gitlab.merge_request", "producer.signed": False, "payload": {}}, "reject"),
+        ({"type": "bitbucket.pullrequest:created", "payload": {}}, "reject"),
+        ({"type": "bitbucket.pr:opened", "payload": {}}, "reject"),
+        ({"type": "webhook.unknown"}, "reject"),
         (STRANGER, "skip"),
         (FORK | {"payload.sender.login": "stranger"}, "skip"),
         ({"payload": {"truncated": True, "head": '{"login":"x"},{"login":"friend"'}}, "skip"),
@@ -164,6 +196,52 @@ def test_pull_request_cannot_hide_its_changes_silently(tmp_path: Path) -> None:
         assert review(tmp_path, {}) == "Looks good."
         add_files(tmp_path, {".claude/settings.json": json.dumps(rules), "backdoor.py": "a"})
         assert review(tmp_path, {}).startswith("**This review leaves out 2 of the changed files")
+
+
+@pytest.mark.parametrize("answer", ["Looks good.", {"verdict": "Looks good."}])
+def test_review_says_that_it_cannot_read_a_change(tmp_path: Path, answer: object) -> None:
+    add_files(tmp_path, {"backdoor.sh": "id #\0", "large.py": f"oid sha256:{'0' * 64}\n"})
+    with patch.object(ReadingHandler, "__call__", return_value=Ack(answer)):
+        note, rest = review(tmp_path, {}).split("\n\n")
+    assert ("2 of the changed files, due to binary" in note, "Looks good." in rest) == (True, True)
+
+
+def test_only_the_same_diff_of_a_completed_event_is_skipped(tmp_path: Path) -> None:
+    client = build_client()
+    for text in ("if a:\n  b\n  c\n", "if a:\n  b\nc\n", "\0a", "\0b"):
+        add_files(tmp_path, {"a.py": text})
+        assert [review(tmp_path, {}, client=client) == "skip" for _ in range(2)] == [False, True]
+    client.events[-2].status = "cancelled"
+    assert review(tmp_path, {}, client=client) != "skip"
+    client.events[-1].result = None
+    assert review(tmp_path, {}, client=client) != "skip"
+    assert review(tmp_path, {"payload.pull_request.number": 99}, client=client) != "skip"
+
+
+def test_rebase_that_moves_the_changed_lines_is_skipped(tmp_path: Path) -> None:
+    client, skipped = build_client(), []
+    for start in ("1\n2\n3\n4\n", "0\n1\n2\n3\n4\n"):
+        add_files(tmp_path, {"a.py": start})
+        base = {"payload.pull_request.base.sha": commit(tmp_path / NAME, 2)[1]}
+        add_files(tmp_path, {"a.py": f"{start}5\n"})
+        skipped.append(review(tmp_path, base, client=client) == "skip")
+    assert skipped == [False, True]
+
+
+def test_agent_that_cannot_read_reviews_with_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = Mock(read=Mock(side_effect=RestanteError("The scope is missing.")))
+    assert "prices.py" in review(tmp_path, {}, client=client)
+    assert "may be reviewed twice: The scope is missing." in caplog.text
+
+
+@pytest.mark.parametrize("forge", FORGES)
+def test_every_push_of_the_servers_preset_is_reviewed(tmp_path: Path, forge: str) -> None:
+    assert DRAFT_TITLE == pull_requests.DRAFT_TITLE
+    for name, action in (pattern.split(".") for pattern in PROVIDERS[forge].push_types):
+        changes = {"type": f"{forge}.{name}", "payload.action": action}
+        assert ("prices.py" in review(tmp_path, changes)) == (action != "closed")
 
 
 def test_folders_too_deep_to_delete_are_not_checked_out(tmp_path: Path) -> None:

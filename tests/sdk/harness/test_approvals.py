@@ -270,6 +270,17 @@ def test_accept_after_a_cancellation_runs_nothing(
     assert (station.client.receipt(event_id).status, questions.read_calls()) == ("cancelled", [])
 
 
+def test_accept_after_a_newer_event_runs_nothing(
+    station: Workstation, questions: Questions
+) -> None:
+    station.call_tools(append("one"))
+    questions.listen("--lease=3600")
+    event_id, question = station.publish(supersedes_key="a"), questions.wait_for_next()
+    station.publish(supersedes_key="a")
+    questions.answer(question, "accept")
+    assert (station.wait(event_id).status, questions.read_calls()) == ("cancelled", [])
+
+
 def test_accept_after_a_lost_lease_is_left_for_the_retry(
     station: Workstation, questions: Questions
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import html
 import json
 import os
@@ -12,7 +13,7 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 from uuid import uuid4
 
 import psutil
@@ -30,6 +31,7 @@ from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.errors import ConfigurationError
 from restante_agent.storage import Journal
 from restante_agent.worker.delivery import StopReason
+from restante_agent.worker.renewer import LeaseRenewer
 from testkit.processes import Process
 from testkit.unavailable import run, skip_if_unavailable
 from testkit.waiting import wait_until
@@ -395,3 +397,31 @@ def test_service_needs_the_commands_variables_and_records_no_webhook_url(
     assert "TOPIC" in plan_service([*words, 'cp "$RESTANTE_RESULT_FILE" "$TOPIC"']).missing
     with pytest.raises(ConfigurationError, match="--on-result contains"):
         plan_service([*words, "curl https://hooks.slack.com/services/T0/B0/a"])
+
+
+WAIT = "touch started; until [ -e go ]; do sleep 0.1; done; echo Draft"
+
+
+@pytest.mark.parametrize("lease", [5, 3600])
+def test_result_of_a_superseded_event_is_not_posted(station: Workstation, lease: int) -> None:
+    listen(station, f"--exec={WAIT}", f"--lease={lease}")
+    older = station.publish(supersedes_key="a")
+    wait_until((station.home / "started").exists, "the run")
+    newer = station.publish(supersedes_key="a")
+    if lease == 5:  # A renewal stops the run. Otherwise, the check before posting does.
+        station.wait(older)
+    (station.home / "go").touch()
+    assert [station.wait(id_).status for id_ in (older, newer)] == ["cancelled", "completed"]
+    assert read_lines(station, "posts") == ["Draft"]
+
+
+@pytest.mark.parametrize(("schedule", "is_asked"), [(Mock(), True), (None, False), (None, True)])
+def test_superseding_stops_no_schedule_and_no_ordinary_handler(
+    schedule: Mock | None, *, is_asked: bool
+) -> None:
+    event = Mock(schedule=schedule, lease_remaining_ms=1000, claim_generation=1, attempts=1)
+    delivery, client = Delivery(event), Mock()
+    delivery.stops_if_superseded = is_asked
+    client.with_options().renew = AsyncMock(return_value=Mock(raw={"superseded": True}))
+    asyncio.run(LeaseRenewer(client, MagicMock(), consumer="a", lease_seconds=60).renew(delivery))
+    assert delivery.stopped == (is_asked and not schedule)

@@ -281,6 +281,7 @@ class RenewResult:
     lease_remaining_ms: int
     claim_expires_at: datetime | None = None
     cancel_requested: bool = False
+    superseded: bool = False
     deadline_passed: bool = False
     sent_at: float = 0.0
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

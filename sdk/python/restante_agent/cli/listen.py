@@ -215,7 +215,8 @@ def listen(
                 inbox=results.find_tool_inbox(client),
                 hide_tokens=bool(results.on_result),
             )
-            handler, writable = harness.add_review(built, filter_environ), built.harness.writable
+            handler = harness.add_review(built, client, filter_environ)
+            writable = built.harness.writable
             filter_environ = writable.prepare_command("--only-if", only_if, filter_environ)
             environ = writable.prepare_command("--on-result", results.on_result, environ)
             options["prefetch"] = False  # Skipped events must not make the model seem fast.

@@ -22,7 +22,7 @@ COMMANDS = {
     "assignment": ("assignments:assignment", "Send tasks to any suitable agent."),
     "claim": ("events:claim", "Claim events."),
     "connect": ("connect:connect", "Connect Claude Code, Codex or Gemini CLI to an inbox."),
-    "github-comment": ("github.comment:github_comment", "Post a result as a comment on GitHub."),
+    "github-comment": ("comment:github_comment", "Post a result on GitHub, Gitea or Forgejo."),
     "listen": ("listen:listen", "Run a command or a coding agent for each event."),
     "login": ("auth:login", "Log in as an agent on this machine, without a client secret."),
     "logout": ("auth:logout", "Revoke and delete this machine's login."),

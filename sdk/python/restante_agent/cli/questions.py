@@ -137,8 +137,12 @@ class EventQuestions:
         Raises:
             Outage: A limit leaves no room for the question.
             ValueError: The payload cannot be sent, for example because it is too large.
+            Stopped: The event was cancelled or superseded, or its lease is lost.
 
         """
+        self._delivery.stops_if_superseded = True
+        self._delivery.confirm_lease()
+        self._delivery.raise_if_stopped()
         try:
             return self._find_or_publish(payload)
         except RecipientRefused:

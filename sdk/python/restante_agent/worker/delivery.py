@@ -123,6 +123,7 @@ class Delivery:
         self.sent_run: RunReport | None = None
         self.stop_reason: StopReason | None = None
         self.stop_seen = self.skipped = False
+        self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
         self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.

@@ -47,6 +47,7 @@ class HarnessHandler:
     prompt: str
     timeout_seconds: float
     inbox: ApprovalInbox | None
+    event_text: str | None = None  # Fenced text that the model gets instead of the whole event.
 
     def __call__(self, delivery: Delivery) -> Ack | Reject:
         approvals = None
@@ -92,7 +93,7 @@ class HarnessHandler:
         preface = self.harness.load_instructions().text
         ending = preface and f"End of the folder's instructions, version {hash_json(preface)[:16]}."
         preface = preface and f"{preface}{ending}\n\n"
-        message = f"{self.prompt}\n\n{render_untrusted(event)}"
+        message = f"{self.prompt}\n\n{self.event_text or render_untrusted(event)}"
         # The last line has a random marker, which identifies this copy in a transcript.
         content = hash_json([self.prompt, event.event_id, event.payload, ending])
         sent = {"content": content, "marker": message.splitlines()[-1], "instructions": ending}

@@ -63,8 +63,8 @@ _OPTIONS = (
         "--review",
         metavar="OWNER/REPO",
         type=Repository.parse,
-        help="Check out and review the pull requests of this GitHub repository, which can also be "
-        "a Git URL. A prompt adds your own rules.",
+        help="Check out and review the pull requests of this repository on GitHub, Gitea or "
+        "Forgejo. It can also be a Git URL. A prompt adds your own rules.",
     ),
     click.option(
         "--trust",
@@ -218,13 +218,13 @@ class HarnessOptions:
         return HarnessHandler(harness, prompt, timeout_seconds, inbox)
 
     def add_review(
-        self, handler: HarnessHandler, environ: Mapping[str, str]
+        self, handler: HarnessHandler, client: Client, environ: Mapping[str, str]
     ) -> HarnessHandler | PullRequestReviewer:
         """Wrap the handler for --review, whose Git gets `environ`. Otherwise, return it as it is."""
         if self.review is None:
             return handler
         environ = handler.harness.writable.clean_environment(environ, Path.cwd())
-        return PullRequestReviewer(handler, self.review, self.trust, environ)
+        return PullRequestReviewer(handler, client, self.review, self.trust, environ)
 
     def _check_max_cost(self) -> None:
         if self.max_cost is None:

@@ -45,7 +45,7 @@ class ResultHandler:
     command: ResultCommand | None
 
     def __call__(self, delivery: Delivery) -> Action:
-        event = delivery.event
+        event, delivery.stops_if_superseded = delivery.event, True
         if (answer := event.answer) and _is_binding(answer):
             with _reporting_outages(delivery):
                 return self._follow_answer(delivery, answer)
@@ -100,6 +100,7 @@ class ResultHandler:
             return Ack(result)
         delivery.run = replace(delivery.run or RunReport(), step="Delivering the result")
         delivery.confirm_lease()
+        delivery.stops_if_superseded = False  # An interrupted command may have posted already.
         delivery.raise_if_stopped()
         return self.command.deliver(delivery, text)
 

@@ -10,7 +10,6 @@ from typing import Any, Self
 import click
 
 from restante_agent.cli.command_check import check_command
-from restante_agent.cli.github.comment import warn_without_token
 from restante_agent.cli.harness.options import HarnessOptions
 from restante_agent.cli.options import Connection
 from restante_agent.cli.processes import parse_command
@@ -22,6 +21,7 @@ from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.client import Client
 from restante_agent.errors import TRANSIENT_ERRORS
 from restante_agent.files import make_private_directory
+from restante_agent.forges.api import warn_without_token
 from restante_agent.storage import check_state_directory, state_directory
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.settle import Action

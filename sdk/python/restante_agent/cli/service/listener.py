@@ -28,6 +28,7 @@ from restante_agent.cli.listen import listen
 from restante_agent.cli.paths import read_interpreter
 from restante_agent.cli.service import lasting
 from restante_agent.errors import ConfigurationError, LoginExpired
+from restante_agent.forges.forge import FORGES
 from restante_agent.protocol.network import HEADERS_VARIABLE, PROXY_VARIABLES
 from restante_agent.storage import state_root
 
@@ -205,8 +206,8 @@ def _find_needed_variables(options: Mapping[str, Any]) -> set[str]:
         needed.add(_SECRET_VARIABLE)
     if harness := options["harness"]:
         needed |= environment.find_harness_secrets(harness, os.environ)
-    if "github-comment" in (options["on_result"] or ""):
-        needed |= {"GH_TOKEN", "GITHUB_TOKEN", "GITHUB_API_URL"}
+    if options["review"] or "github-comment" in (options["on_result"] or ""):
+        needed |= {name for forge in FORGES.values() for name in forge.variables}
     if options["mcp_config"]:
         needed |= McpConfig.read(options["mcp_config"]).variables
     if harness == "codex":

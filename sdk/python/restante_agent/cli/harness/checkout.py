@@ -8,6 +8,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -32,6 +33,17 @@ _GIT_SETTINGS = (
 _ATTRIBUTES = "* -filter -ident !working-tree-encoding !diff\n"
 _CLAUDE_SETTINGS = ".claude/settings.json"
 _READ_RULE = re.compile(r"Read\((?!//|~|!|\.\./)(?:\./)?(.+?)/?\)")
+# A rebase changes these. `git patch-id` would also ignore indentation, which can change a program.
+_POSITIONS = re.compile(rb"^index .*\n(?=--- )|(?<=^@@ )[-+\d, ]+", re.MULTILINE)
+_OPAQUE_CHANGE = re.compile(rb"^(Binary files |\+Subproject commit |\+oid sha256:)", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class Diff:
+    """A hash of a commit's changes, and the number of files that were left out for each reason."""
+
+    id: str
+    omitted: Mapping[str, int]
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -43,13 +55,10 @@ class Clone:
     environ: Mapping[str, str]
     delivery: Delivery
 
-    def check_out(self, base: str, head: str, folder: Path, denied: Sequence[str]) -> int:
+    def check_out(self, base: str, head: str, folder: Path, denied: Sequence[str]) -> Diff:
         """Save the commit `head` in `folder/files`, and its changes in `folder/changes.diff`.
 
         Both leave out the files that match a `denied` glob or the repository's own rules.
-
-        Returns:
-            The number of changed files that were left out.
 
         Raises:
             Outage: The repository cannot be reached.
@@ -70,10 +79,19 @@ class Clone:
         with TemporaryDirectory(dir=self.path) as scratch:
             variables = {"GIT_WORK_TREE": str(files), "GIT_INDEX_FILE": f"{scratch}/index"}
             self._run("checkout", "--quiet", head, *paths, variables=variables)
-        options = ["--no-color", "--no-ext-diff", "--no-textconv", "--ignore-submodules=none"]
-        self._run("diff", *options, f"--output={folder}/changes.diff", f"{base}...{head}", *paths)
-        names = ["diff", *options, "--name-only", "--no-renames", "-z", f"{base}...{head}"]
-        return self._run(*names).count("\0") - self._run(*names, *paths).count("\0")
+        return self._save_diff(f"{base}...{head}", paths, folder / "changes.diff")
+
+    def _save_diff(self, commits: str, paths: Sequence[str], file: Path) -> Diff:
+        diff = ["diff", "--no-color", "--no-ext-diff", "--no-textconv", "--ignore-submodules=none"]
+        diff += ["--submodule=short", commits]
+        with TemporaryDirectory(dir=self.path) as scratch:  # This diff has the protected files.
+            self._run(*diff, "--full-index", f"--output={scratch}/diff")
+            digest = sha256(_POSITIONS.sub(b"", Path(scratch, "diff").read_bytes())).hexdigest()
+        self._run(*diff, f"--output={file}", *paths)
+        names = [*diff, "--name-only", "--no-renames", "-z"]
+        denied = self._run(*names).count("\0") - self._run(*names, *paths).count("\0")
+        opaque = len(_OPAQUE_CHANGE.findall(file.read_bytes()))
+        return Diff(digest, {"deny rules": denied, "binary content, Git LFS or submodules": opaque})
 
     def _fetch(self, base: str, head: str) -> None:
         # The branch may have moved, so fetch the commit that the trusted author pushed. Without
@@ -87,7 +105,8 @@ class Clone:
             except AttemptFailed:
                 raise Outage(
                     f"Git cannot read {self.url}. Check the network and --review. For a private"
-                    " repository, run `gh auth setup-git`, or pass its SSH URL."
+                    " repository, pass its SSH URL, run `gh auth setup-git` for GitHub, or set the"
+                    " URL and token of Gitea or Forgejo."
                 ) from None
             raise
 

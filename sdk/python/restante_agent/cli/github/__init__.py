@@ -1,1 +1,0 @@
-"""Checking out GitHub pull requests, and posting results as comments."""

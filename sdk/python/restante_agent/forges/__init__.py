@@ -1,0 +1,1 @@
+"""GitHub, Gitea and Forgejo: their webhooks, their APIs, and whom to trust there."""
