@@ -6,6 +6,7 @@ because a provider's addresses are shared with everyone else who uses that provi
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, request
@@ -20,7 +21,14 @@ from restante import errors
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.semaphore import Owner
-from restante.sources.body import END_BYTES, FORM_PREFIX, MAX_BODY_BYTES, START_BYTES, DeliveryBody
+from restante.sources.body import (
+    END_BYTES,
+    FORM_PREFIX,
+    MAX_BODY_BYTES,
+    START_BYTES,
+    DeliveryBody,
+    unwrap_form,
+)
 from restante.sources.counts import Outcome
 from restante.sources.delivery import describe_delivery
 from restante.sources.manage import load_receiving_source
@@ -84,14 +92,17 @@ def _verify(source_id: bytes) -> _VerifiedRequest:
     if request.content_length is None or request.content_length > END_BYTES:
         load().start_check(headers)  # Reject early. A small body costs less than this extra lookup.
         end_turn()
-    body = DeliveryBody(next(pieces, b""), limit, pace, is_form=is_form)
-    verifier = load()
+    start, verifier = next(pieces, b""), load()
     check = verifier.start_check(headers)
+    rest = admit_pieces(pieces, source_id) if len(start) > kept else ()
+    is_wrapped = verifier.source.scheme.provider.signs_form_field and start.startswith(FORM_PREFIX)
+    signed = unwrap_form(start, rest) if is_wrapped else chain([start], rest)
+    body = DeliveryBody(next(signed), limit, pace, is_form=is_form)
     check.update(body.start)
-    if body.size > kept:
-        for piece in admit_pieces(pieces, source_id):
-            check.update(piece)
-            body.append(piece)
+    for piece in signed:
+        check.update(piece)
+        body.append(piece)
+    if len(start) > kept:
         verifier = load()  # A slow sender must not keep an expired secret or timestamp valid.
     return _VerifiedRequest(verifier, headers, body, check.verify(verifier.keys, verifier.now))
 

@@ -10,9 +10,11 @@ import hashlib
 import json
 import re
 from base64 import b64encode
-from collections.abc import Callable
+from binascii import a2b_qp
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
+from itertools import chain
 from typing import Any
 from urllib.parse import parse_qs, unquote_to_bytes
 
@@ -156,6 +158,17 @@ class DeliveryBody:
                 if len(path) == len(parts) and list(map(str, path)) == parts:
                     return token
         return "null"
+
+
+def unwrap_form(start: bytes, rest: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the decoded value of a form's only field, `payload`, piece by piece."""
+    cut_escape = b""
+    for piece in chain([start.removeprefix(FORM_PREFIX)], rest):
+        text = cut_escape + piece
+        end = text.index(b"%", -2) if b"%" in text[-2:] else len(text)
+        cut_escape = text[end:]
+        # The body may be forged, and decoding it as quoted-printable is much cheaper than `unquote`.
+        yield a2b_qp(text[:end].replace(b"=", b"%3D").replace(b"%", b"=").replace(b"+", b" "))
 
 
 def _parse_form(text: str) -> dict[str, Any] | None:

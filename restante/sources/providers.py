@@ -32,6 +32,7 @@ class Provider:
         firing_types: The patterns of the alerts that a monitor repeats. They supersede by default.
         issues_secret: Whether the provider chooses the secret.
         repeats_bodies: Whether different events can have equal bodies.
+        signs_form_field: Whether a form's signature covers the decoded JSON instead of the body.
     """
 
     label: str
@@ -48,6 +49,7 @@ class Provider:
     firing_types: tuple[str, ...] = ()
     issues_secret: bool = False
     repeats_bodies: bool = False
+    signs_form_field: bool = False
 
 
 _NUMBER = "#{/pull_request/number|/issue/number|/discussion/number|/number}"
@@ -78,6 +80,7 @@ _GITEA = replace(
     label="Gitea",
     type_from="X-Gitea-Event",
     hmac_header="X-Gitea-Signature",
+    signs_form_field=True,
     push_types=(*_CHANGED, "pull_request.synchronized", "pull_request.ready_for_review"),
 )
 # https://prometheus.io/docs/alerting/latest/configuration/#webhook_config

@@ -231,7 +231,7 @@ def test_rebase_that_moves_the_changed_lines_is_skipped(tmp_path: Path) -> None:
 def test_agent_that_cannot_read_reviews_with_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    client = Mock(read=Mock(side_effect=RestanteError("The scope is missing.")))
+    client = Mock(events=[], read=Mock(side_effect=RestanteError("The scope is missing.")))
     assert "prices.py" in review(tmp_path, {}, client=client)
     assert "may be reviewed twice: The scope is missing." in caplog.text
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hmac
 import json
 from typing import Any
+from urllib.parse import quote, quote_plus
 
 import pytest
 
@@ -106,3 +108,29 @@ def test_hostile_title_is_cleaned_and_never_fails_a_delivery(world: World, alice
         f"#2 {'x' * 196}…",
         "acme/shop (opened)",
     ]
+
+
+def sign_as(forge: str, event: str, text: str) -> dict[str, str]:
+    signature = hmac.digest(SECRET.encode(), text.encode(), "sha256").hex()
+    return {f"X-{forge}-Event": event, f"X-{forge}-Signature": signature}
+
+
+@pytest.mark.parametrize(("forge", "repeats"), [("gitea", 1), ("forgejo", 1), ("gitea", 200_000)])
+def test_form_is_verified_and_deduplicated_by_its_json(
+    world: World, forge: str, repeats: int
+) -> None:
+    sender, text = create_sender(world, forge), f'{{"a": "{"é =+%_" * repeats}"}}'
+    headers = sign_as(forge, "push", text) | {"Content-Type": "application/x-www-form-urlencoded"}
+    bodies = (f"payload={quote_plus(text)}", f"payload={quote(text)}", text)
+    outcomes = [sender.post(body.encode(), headers).json["outcome"] for body in bodies]
+    assert outcomes == ["accepted", "duplicate", "duplicate"]
+    assert sender.post(f"{bodies[0]}&a=1".encode(), headers).status_code == 401
+
+
+@pytest.mark.parametrize("forge", ["gitea", "forgejo"])
+def test_posted_result_is_ignored(world: World, forge: str) -> None:
+    sender = create_sender(world, forge)
+    for comment, outcome in (("<!-- restante:evt_1 -->", "ignored"), ("Thanks.", "accepted")):
+        text = json.dumps({"comment": {"body": comment}})
+        response = sender.post(text.encode(), sign_as(forge, "issue_comment", text))
+        assert response.json["outcome"] == outcome
