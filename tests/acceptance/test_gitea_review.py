@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -103,7 +104,8 @@ def test_private_pull_request_causes_only_wanted_work(tutorial: Tutorial) -> Non
     wait_for_log(listener, "outcome=acked")
     (comment,) = gitea.list_comments(1)
     assert (comment.endswith(REVIEW), len(model.requests)) == (True, 3)
-    prompt = json.dumps(model.requests[0]["messages"])
+    (prompt,) = re.findall(r'Review the pull request(?:\\.|[^"])*', json.dumps(model.requests[0]))
+    assert len(prompt) < 1800  # This is under 600 tokens, which have about 3.2 characters here.
     assert all(fact in prompt for fact in (TITLE, "The cart shows it.", "teammate"))
     assert "avatar_url" not in prompt
 
