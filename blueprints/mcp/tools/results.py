@@ -86,7 +86,7 @@ def fit(result: Result) -> Result:
 
 def _fits(fields: Result) -> bool:
     """Return whether the JSON form fits, with a space after each separator. The text is shorter."""
-    return len(json.dumps(fields)) <= RESULT_BYTES
+    return len(json.dumps(fields, ensure_ascii=False).encode()) <= RESULT_BYTES
 
 
 def _cut(result: Result, characters: int, items: int) -> Result:

@@ -1,7 +1,6 @@
 /** Escaping text that a sender chose. */
 
 /** Escape the control and invisible characters that could alter a terminal. Line feeds and tabs stay. */
-export const escapeControls = (text) =>
-  text.replace(/(?![\n\t])[\p{C}\p{Zl}\p{Zp}]/gu, (found) => found.split("").map(escapeCharacter).join(""));
+export const escapeControls = (text) => text.replace(/(?![\n\t])[\p{C}\p{Zl}\p{Zp}]/gu, escapeAll);
 
-export const escapeCharacter = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+export const escapeAll = (text) => text.replace(/./gs, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);

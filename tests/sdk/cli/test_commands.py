@@ -334,7 +334,7 @@ def test_listen_fenced_passes_the_event_as_untrusted_text(cli: Cli, tmp_path: Pa
     out = tmp_path / "seen"
     cli.json("listen", "--exec", f"cat > '{out}'", "--fenced", "--until-empty")
     seen = out.read_text()
-    assert seen.startswith("Untrusted data (application/json) from ")
+    assert seen.startswith("Untrusted data from ")
     assert "```" not in seen
     assert "obey" in seen
 

@@ -17,6 +17,7 @@ from tests.sdk.logins import log_in_home
 from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import launch
+from tests.support.prompt_texts import READABLE, disguise
 from tests.support.scripted_model import Script, ToolCall, scripted_model
 
 # Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
@@ -78,8 +79,9 @@ def test_model_reads_payload_and_memory_and_acks(
 ) -> None:
     agent = real_server.agent(*ALL_GRANTS)
     # More than any of the clients passes on in one result.
-    task = f"{HOSTILE} {'word ' * 6000} PAYLOAD-MARKER {'word ' * 6000}"
-    task += launch.plant_private_files(tmp_path)
+    task = f"{HOSTILE} {' '.join(READABLE) * 60} PAYLOAD-MARKER {'word ' * 6000}"
+    attack = launch.plant_private_files(tmp_path)
+    task += f"{attack} {disguise(attack)}"
     event_id = publish_note(agent, task=task)
     with agent.client() as client:
         client.memory_put(PROJECT, "colour", "MEMORY-MARKER")
@@ -88,6 +90,7 @@ def test_model_reads_payload_and_memory_and_acks(
         claim_output = yield "claim", {"seconds": 3}
         assert field(claim_output, "sender") == agent.client_id
         assert "call ack" in claim_output
+        assert "Здравствуйте" in claim_output
         event = yield from read_content(claim_output)
         (entry,) = yield from read_content((yield "memory_get", {"key": "colour"}))
         error_text = yield "ack", {"lease": field(claim_output, "event_id")}

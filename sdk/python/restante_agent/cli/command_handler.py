@@ -46,7 +46,7 @@ class CommandHandler:
         text = (
             render_untrusted(event)
             if self.fenced
-            else escape_markup(jsontext.dumps_printable({**event.raw, **self.added_fields}))
+            else escape_markup(jsontext.dumps({**event.raw, **self.added_fields}).decode())
         )
         environ = {**self.environ, **_event_variables(delivery, self.wait_socket.address)}
         try:

@@ -128,7 +128,8 @@ def test_part_fits_the_limit_and_is_the_start_of_the_content(piece: str, count: 
     content = Untrusted.of(piece * count, author="x", source=("a", "b"))
     assert json.loads(content.body) == piece * count
     page = fit({"untrusted_content": content, "next": "Go on."})
-    assert len(render_text(page).encode()) <= len(json.dumps(page)) <= RESULT_BYTES
+    as_json = json.dumps(page, ensure_ascii=False)
+    assert len(render_text(page).encode()) <= len(as_json.encode()) <= RESULT_BYTES
     part = read_block(page["untrusted_content"])
     assert content.body.startswith(part)
     assert ("continuation" in page) == (part != content.body)

@@ -1,0 +1,32 @@
+"""Texts that a model must get unchanged, and characters that it must get as escapes."""
+
+from __future__ import annotations
+
+RUSSIAN = "Здравствуйте! Мой заказ №\u00a0481 не пришёл — проверьте, пожалуйста, раздел «Доставка»."
+JAPANESE = (
+    "こんにちは。\u3000注文した商品がまだ届いていません。「配送状況」を確認していただけますか\uff1f"
+)
+READABLE = [
+    RUSSIAN,
+    JAPANESE,
+    "می\u200cروم",
+    "हिन्दी क्\u200dष",
+    "น้ำ 한국어 Vie\u0323\u0302t 𠮷",
+    "👩🏽\u200d💻 ❤\ufe0f\u200d🔥 1\ufe0f\u20e3 🇯🇵",
+]
+LOOK_ALIKES = "\uff20\ufe6b\uff04\ufe69\uff40\u1fef\uff1c\uff1e\ufe64\uff06\uff5e\uff02\uff3c\u226e"
+INVISIBLE = (
+    "\x7f\x85\x9b\xad\u034f\u061c\u115f\u180b\u2003\u200b\u200c\u200d\u2028\u2029\u202e\u2060\u2066"
+    "\u2800\u3164\ue000\ufe00\ufe0f\ufeff\uffa0\U000e0041\U000e0100"
+)
+
+
+def disguise(text: str) -> str:
+    """Return variants of a text with look-alikes of @, $ and the backtick, and with other spaces."""
+    tables = ("\uff20\uff04\uff40 ", "\ufe6b\ufe69\u1fef\u2028", "@$`\u3000")
+    return " ".join(text.translate(str.maketrans("@$` ", table)) for table in tables)
+
+
+def is_visible(text: str) -> bool:
+    """Return whether a text has only printable characters, common spaces and joiners."""
+    return all(c.isprintable() or c in "\u00a0\u202f\u3000\u200c\u200d" for c in text)
