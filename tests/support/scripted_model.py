@@ -34,7 +34,15 @@ class ProviderError:
     headers: dict[str, str] = field(default_factory=dict)
 
 
-Reply = str | ToolCall | ProviderError
+@dataclass(frozen=True)
+class Blocks:
+    """One response with several texts or calls. With `is_cut`, it ends at the output limit."""
+
+    parts: list[str | ToolCall]
+    is_cut: bool = False
+
+
+Reply = str | ToolCall | Blocks | ProviderError
 UNAVAILABLE = ProviderError(503, "api_error", "Service unavailable")
 LOGIN_ENDED = ProviderError(401, "authentication_error", "OAuth token has expired.")
 TOO_LONG = ProviderError(
@@ -82,30 +90,22 @@ class Model:
         reply = self.reply(request, outputs)
         if isinstance(reply, ProviderError):
             return reply
-        block: Json = {"type": "text", "text": ""}
-        delta: Json = {"type": "text_delta", "text": reply}
-        if isinstance(reply, tuple):
-            # Claude Code's own tools have capitalized names.
-            is_full_name = reply[0][0].isupper() or reply[0].startswith("mcp__")
-            name = reply[0] if is_full_name else f"mcp__restante__{reply[0]}"
-            block = {
-                "type": "tool_use",
-                "id": f"toolu_{len(outputs) + 1}",
-                "name": name,
-                "input": {},
-            }
-            delta = {"type": "input_json_delta", "partial_json": json.dumps(reply[1])}
+        blocks = reply if isinstance(reply, Blocks) else Blocks([reply])
+        events = [
+            event
+            for index, part in enumerate(blocks.parts)
+            for event in _stream_block(part, index, f"toolu_{len(outputs) + 1}")
+        ]
         usage = {"input_tokens": 1, "output_tokens": 1}
         message = {"id": f"msg_{len(self.requests)}", "type": "message", "role": "assistant"}
-        stop = {"stop_reason": "end_turn" if isinstance(reply, str) else "tool_use"}
+        reason = "end_turn" if isinstance(blocks.parts[-1], str) else "tool_use"
+        stop = {"stop_reason": "max_tokens" if blocks.is_cut else reason}
         return [
             {
                 "type": "message_start",
                 "message": {**message, "model": request["model"], "content": [], "usage": usage},
             },
-            {"type": "content_block_start", "index": 0, "content_block": block},
-            {"type": "content_block_delta", "index": 0, "delta": delta},
-            {"type": "content_block_stop", "index": 0},
+            *events,
             {"type": "message_delta", "delta": stop, "usage": usage},
             {"type": "message_stop"},
         ]
@@ -120,23 +120,17 @@ class Model:
         reply = self.reply(request, outputs)
         if isinstance(reply, ProviderError):
             return reply
-        text: Json = {"type": "output_text", "text": reply, "annotations": []}
-        item: Json = {"type": "message", "role": "assistant", "content": [text]}
-        if isinstance(reply, tuple):
-            item = {
-                "type": "function_call",
-                "call_id": f"call_{len(outputs) + 1}",
-                "name": reply[0],
-                "arguments": json.dumps(reply[1]),
-            }
-            # Codex groups the tools of an MCP server in a namespace.
-            if any(tool.get("name") == "mcp__restante" for tool in request.get("tools", ())):
-                item["namespace"] = "mcp__restante"
-            if reply[0].startswith("mcp__"):
-                item["namespace"], _, item["name"] = reply[0].rpartition("__")
-        number = len(self.requests)
-        output = [{**item, "id": f"item_{number}", "status": "completed"}]
+        blocks = reply if isinstance(reply, Blocks) else Blocks([reply])
+        number, status = len(self.requests), "incomplete" if blocks.is_cut else "completed"
+        output = [
+            _build_item(part, request, f"call_{len(outputs) + 1}")
+            | {"id": f"item_{number}_{index}", "status": status}
+            for index, part in enumerate(blocks.parts)
+        ]
         details = {"object": "response", "created_at": 1, "model": request["model"]}
+        details["status"] = status
+        if blocks.is_cut:
+            details["incomplete_details"] = {"reason": "max_output_tokens"}
         usage: Json = {"input_tokens": 1, "output_tokens": 1, "total_tokens": 2}
         usage["input_tokens_details"] = {"cached_tokens": 0, "cache_write_tokens": 0}
         usage["output_tokens_details"] = {"reasoning_tokens": 0}
@@ -153,8 +147,8 @@ class Model:
                 return response
             return [
                 {"type": "response.created", "response": {"id": response["id"]}},
-                {"type": "response.output_item.done", "item": response["output"][0]},
-                {"type": "response.completed", "response": response},
+                *({"type": "response.output_item.done", "item": i} for i in response["output"]),
+                {"type": f"response.{response['status']}", "response": response},
             ]
         return None
 
@@ -193,6 +187,36 @@ class ScriptedModel(Model):
         if path == "/next-call":  # for a model that is a function in the client's process
             return {"call": self.next_call(request["outputs"])}
         return answer
+
+
+def _stream_block(part: str | ToolCall, index: int, call_id: str) -> list[Json]:
+    block: Json = {"type": "text", "text": ""}
+    delta: Json = {"type": "text_delta", "text": part}
+    if isinstance(part, tuple):
+        # Claude Code's own tools have capitalized names.
+        is_full_name = part[0][0].isupper() or part[0].startswith("mcp__")
+        name = part[0] if is_full_name else f"mcp__restante__{part[0]}"
+        block = {"type": "tool_use", "id": call_id, "name": name, "input": {}}
+        delta = {"type": "input_json_delta", "partial_json": json.dumps(part[1])}
+    return [
+        {"type": "content_block_start", "index": index, "content_block": block},
+        {"type": "content_block_delta", "index": index, "delta": delta},
+        {"type": "content_block_stop", "index": index},
+    ]
+
+
+def _build_item(part: str | ToolCall, request: Json, call_id: str) -> Json:
+    if isinstance(part, str):
+        text: Json = {"type": "output_text", "text": part, "annotations": []}
+        return {"type": "message", "role": "assistant", "content": [text]}
+    name, arguments = part[0], json.dumps(part[1])
+    item = {"type": "function_call", "call_id": call_id, "name": name, "arguments": arguments}
+    # Codex groups the tools of an MCP server in a namespace.
+    if any(tool.get("name") == "mcp__restante" for tool in request.get("tools", ())):
+        item["namespace"] = "mcp__restante"
+    if name.startswith("mcp__"):
+        item["namespace"], _, item["name"] = name.rpartition("__")
+    return item
 
 
 def _text(content: str | list[Json]) -> str:

@@ -65,6 +65,9 @@ class Run:
     Attributes:
         conversation_id: Set when the harness has started or resumed the conversation.
         has_output: Whether the model has written anything or called a tool.
+        messages: The model's texts for this event, including those of interrupted runs.
+        message_id: The ID of Claude Code's latest message, which has one record for each block.
+        is_cut: Whether that message reached the output limit, so that the next one continues it.
         answer: Set when the run has succeeded.
         error: The harness's latest error, unless it has recovered. It is never the model's text.
         is_outage: Whether any other event would have met the same error.
@@ -81,7 +84,9 @@ class Run:
 
     conversation_id: str | None = None
     has_output: bool = False
-    last_message: str = ""
+    messages: list[str] = field(default_factory=list)
+    message_id: str | None = None
+    is_cut: bool = False
     answer: str | None = None
     error: str | None = None
     is_outage: bool = False

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from restante_agent.cli.environment import find_references
+from restante_agent.cli.harness.answer import join_answer
 from restante_agent.cli.harness.arguments import check_claude_tools
 from restante_agent.cli.harness.base import (
     ACCOUNT_ERRORS,
@@ -205,6 +206,7 @@ class ClaudeCode(Harness):
 
     def read(self, record: Record, run: Run, process: HarnessProcess) -> PermissionRequest | None:
         _count_usage(record, run, process)
+        _collect_text(record, run)
         match record:
             case {"type": "system", "subtype": "init", "session_id": str(session_id)}:
                 run.conversation_id, run.offered_tools = session_id, record.get("tools", [])
@@ -295,6 +297,19 @@ def _send_message(process: HarnessProcess, message: str) -> None:
     process.write_line(json.dumps({"type": "user", **turn}))
 
 
+def _collect_text(record: Record, run: Run) -> None:
+    match record:
+        case {"parent_tool_use_id": str()} | {"message": {"model": "<synthetic>"}}:
+            pass  # A subagent or Claude Code itself wrote this.
+        case {"event": {"delta": {"stop_reason": reason}}}:
+            run.is_cut = reason == "max_tokens"
+        case {"type": "assistant", "message": {"id": str(message_id), "content": list(blocks)}}:
+            if not run.messages or (message_id != run.message_id and not run.is_cut):
+                run.messages.append("")
+            run.message_id = message_id
+            run.messages[-1] += "".join(block.get("text", "") for block in blocks)
+
+
 def _count_usage(record: Record, run: Run, process: HarnessProcess) -> None:
     """Count each model call, because a stopped run has no result with the exact totals."""
     match record:
@@ -334,7 +349,8 @@ def _read_result(record: Record, run: Run) -> None:
     run.denied_tools |= {str(d.get("tool_name")) for d in record.get("permission_denials") or ()}
     text = record.get("result") or ""
     if not record.get("is_error") and record.get("subtype") == "success":
-        run.answer = text
+        is_collected = text and run.messages and text in run.messages[-1]
+        run.answer = join_answer(run.messages if is_collected else [*run.messages, text])
         return
     status = record.get("api_error_status")
     is_outage = (

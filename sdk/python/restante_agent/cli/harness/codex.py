@@ -15,6 +15,7 @@ from pathlib import Path
 
 from restante_agent.cli.environment import find_references
 from restante_agent.cli.harness import codex_rules
+from restante_agent.cli.harness.answer import join_answer
 from restante_agent.cli.harness.arguments import pair_arguments
 from restante_agent.cli.harness.base import (
     ACCOUNT_ERRORS,
@@ -363,7 +364,7 @@ class Codex(Harness):
                 run.conversation_id = thread_id
             case {"item": {"type": "agent_message", "text": str(text)}}:
                 run.note_output()
-                run.last_message = text
+                run.messages.append(text)
             case {"item": {"type": kind}} if kind != "error":  # Such an item is only a warning.
                 run.note_output()
             case {"type": "error", "message": str(text)}:
@@ -372,7 +373,7 @@ class Codex(Harness):
                 _note_error(run, text)
                 run.has_ended = True
             case {"type": "turn.completed"}:
-                run.answer, run.has_ended = run.last_message, True
+                run.answer, run.has_ended = join_answer(run.messages), True
 
 
 def _read_transcript_entry(entry: object, run: Run) -> None:

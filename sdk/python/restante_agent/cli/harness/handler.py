@@ -95,7 +95,8 @@ class HarnessHandler:
         message = f"{self.prompt}\n\n{render_untrusted(event)}"
         # The last line has a random marker, which identifies this copy in a transcript.
         content = hash_json([self.prompt, event.event_id, event.payload, ending])
-        sent = {"content": content, "marker": message.splitlines()[-1], "instructions": ending}
+        marker = message.splitlines()[-1]
+        sent = {"content": content, "marker": marker, "instructions": ending, "messages": None}
         if earlier_id:
             is_retry = saved.get("content") == content
             if is_retry and self.harness.has_message(earlier_id, saved["marker"]):
@@ -196,17 +197,20 @@ class HarnessHandler:
         def is_abandoned() -> bool:
             return delivery.stopped or process.has_exited
 
-        deadline, saved_id = self.timeout_seconds, None
+        store, key = self.harness.store, self._get_key(delivery.event)
+        run.messages = store.get(key).get("messages") or []
+        deadline, saved = self.timeout_seconds, None
         while not run.has_ended and (record := process.read_record()) is not None:
             logged = len(run.steps)
             request = self.harness.read(record, run, process)
             for step in run.steps[logged:]:
                 log.info("Tool call event_id=%s step=%r", delivery.event.event_id, step)
             delivery.run = _build_report(run)
-            if run.conversation_id != saved_id:
-                saved_id = run.conversation_id
-                store, key = self.harness.store, self._get_key(delivery.event)
-                store.put(key, store.get(key) | {"id": saved_id})
+            # After an interruption, the model continues and does not repeat what it has written.
+            undelivered = [*filter(None, run.messages)] if run.answer is None else None
+            progress = {"id": run.conversation_id, "messages": undelivered}
+            if run.conversation_id and progress != saved:
+                store.put(key, store.get(key) | (saved := progress))
             remaining = deadline - process.running_time.read()
             if remaining <= 0:
                 return run.has_ended
