@@ -33,7 +33,11 @@ else:
 
 
 def answer(state: MessagesState):
-    return {"messages": [model.invoke([("system", INSTRUCTIONS), *state["messages"]])]}
+    reply = model.invoke([("system", INSTRUCTIONS), *state["messages"]])
+    endings = map(reply.response_metadata.get, ("finish_reason", "stop_reason", "status"))
+    if {"length", "max_tokens", "incomplete"}.intersection(endings):
+        raise Reject("The answer was cut off. Raise the model's output limit.")
+    return {"messages": [reply]}
 
 
 builder = StateGraph(MessagesState)

@@ -9,7 +9,7 @@ import asyncio
 import os
 
 import openai
-from agents import Agent, MaxTurnsExceeded, RunConfig, Runner
+from agents import Agent, ItemHelpers, MaxTurnsExceeded, RunConfig, Runner
 from agents.testing import ScriptedModel, assistant_message
 
 from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
@@ -45,7 +45,7 @@ async def handle(delivery):
         run = await Runner.run(assistant, render_untrusted(event), run_config=create_run_config())
     except MaxTurnsExceeded as error:
         return Reject(str(error))
-    return {"answer": run.final_output}
+    return {"answer": ItemHelpers.text_message_outputs(run.new_items)}
 
 
 async def main():

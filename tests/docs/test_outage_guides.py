@@ -21,7 +21,7 @@ from tests.docs.pages import ROOT, blocks
 from tests.docs.test_framework_guides import openai_variables
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import launch
-from tests.support.scripted_model import TOO_LONG, Model, ProviderError, Reply, serve_model
+from tests.support.scripted_model import TOO_LONG, Blocks, Model, ProviderError, Reply, serve_model
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -75,7 +75,7 @@ class GuideAgent:
                     partial(run, [program, "--version"], failing=f"The page needs {program}")
                 )
         else:
-            path = str(ROOT / "examples" / name) if name in FRAMEWORKS else name
+            path = name if (self.folder / name).exists() else str(ROOT / "examples" / name)
             argv = [
                 str(skip_if_unavailable(launch.install_frameworks)),
                 "-c",
@@ -92,18 +92,19 @@ class GuideAgent:
         }
         self.process = Process(argv, log=self.folder / "log", env=env, cwd=self.folder)
 
-    def publish(self) -> str:
+    def publish(self, **fields: str) -> str:
         """Publish an event that moves to quarantine if a single attempt fails."""
-        payload = {"type": "question", "text": "Hello", "model": "scripted", "input": []}
+        request = {"text": "Hello", "model": "scripted", "input": []}
+        payload = {"type": "question", **(fields or request)}
         event = Publication(
             recipients=self.account.client_id, project=PROJECT, payload=payload, max_attempts=1
         )
         with self.account.client() as client:
             return client.publish(event).events[0].event_id
 
-    def expect(self, status: str) -> Any:
-        """Publish an event, check its final status, and return its result."""
-        event_id = self.publish()
+    def expect(self, status: str, event_id: str | None = None) -> Any:
+        """Check the final status of an event, by default a new one, and return its result."""
+        event_id = event_id or self.publish()
         with self.account.client() as client:
 
             def has_ended() -> bool:
@@ -155,6 +156,16 @@ def test_framework_waits_out_provider_errors_but_not_a_400(agent: GuideAgent, na
         assert agent.expect("completed")["answer"] == "Done."
         agent.expect("quarantined")
         agent.expect("quarantined")
+
+
+@pytest.mark.parametrize("name", [*FRAMEWORKS, "resumable_agent.py"])
+def test_framework_never_returns_part_of_an_answer(agent: GuideAgent, name: str) -> None:
+    with serve_model(Model(respond=lambda *_: Blocks(["One"], is_cut=True))) as model:
+        agent.start(name, model.url)
+        agent.expect("quarantined")
+        if name != "pydantic_ai_agent.py":  # Its answer is one tool call.
+            model.respond = lambda *_: Blocks(["One. ", "Two."])
+            assert agent.expect("completed") == {"answer": "One. Two."}
 
 
 @pytest.mark.parametrize("name", COMMANDS)
