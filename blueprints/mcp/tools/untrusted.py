@@ -18,7 +18,7 @@ import orjson
 
 # In JSON text, a line break or a tab can only be white space between two tokens.
 _LAYOUT = re.compile(r"[\t\n\r][\t\n\r ]*")
-_ESCAPES = re.compile(r"(?:\\u[0-9a-fA-F]{4}|\\\\)++")
+_ESCAPES = re.compile(r'(?:\\.[^"\\]*+)++')  # From a string's first escape to its end.
 # Claude Code attaches the file after @, and Codex the skill after $. The others can imitate a code
 # block, a harness's tag or a chat template's token.
 _MARKUP = "@$`<>&~"
