@@ -18,7 +18,7 @@ from testkit import conda, debian, mariadb
 from testkit.unavailable import Unavailable
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
-from tests.support import axe_core, chromium, identity_providers, node_postgres
+from tests.support import axe_core, chromium, identity_providers, local_model, node_postgres
 from tests.support.a2a_clients.install import install_javascript_client
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
@@ -59,6 +59,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "mcp-remote": install_mcp_remote,
     "MCP conformance suite": install_conformance_suite,
     "A2A JavaScript client": install_javascript_client,
+    "SmolLM2": local_model.install_model,
     "agent frameworks": launch.install_frameworks,
     "openapi-python-client": generators.install_python_generator,
     "openapi-typescript": generators.install_typescript_generator,
