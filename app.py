@@ -15,11 +15,11 @@ from blueprints.a2a import card as a2a_card
 from blueprints.a2a import endpoint as a2a
 from blueprints.admin import admin
 from blueprints.agents import EventConverter, KeyConverter, agents
-from blueprints.api import middleware, problems
-from blueprints.api.admission import install_admission
-from blueprints.api.auth import is_public
-from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import LATENCY_START_KEY, REQUEST_ID_HEADER, request_id
+from blueprints.api_common import middleware, problems
+from blueprints.api_common.admission import install_admission
+from blueprints.api_common.auth import is_public
+from blueprints.api_common.body_limits import SMALL_BODY_BYTES
+from blueprints.api_common.call import LATENCY_START_KEY, REQUEST_ID_HEADER, request_id
 from blueprints.mcp import endpoint as mcp
 from blueprints.producers import coordination, publish, sources
 from blueprints.public import health, home, manual, openapi, reference

@@ -1,7 +1,7 @@
 """The errors that Restante's operations raise.
 
 The first line of a class's docstring is its default message, which clients see.
-`blueprints/api/problems.py` maps each class to an HTTP status and a problem type. Keyword arguments
+`blueprints/api_common/problems.py` maps each class to an HTTP status and a problem type. Keyword arguments
 are stored in `members` and become extension members of the problem (RFC 9457, section 3.2).
 """
 

@@ -37,6 +37,8 @@ from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
+from restante.callbacks.challenger import Challenger
+from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.connection import (
     RESOLVER_THREADS,
@@ -61,8 +63,6 @@ from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
-from restante.webhooks.challenger import Challenger
-from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
 from restante_server.fairness.scheduler import (

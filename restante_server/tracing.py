@@ -12,10 +12,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from restante.callbacks.delivery import Delivery, DeliveryResult
+from restante.callbacks.relay import DeliverySpan, Tracing, untraced
+from restante.callbacks.scheduler import CallbackLease
 from restante.ids import Prefix, encode_id
-from restante.webhooks.delivery import Delivery, DeliveryResult
-from restante.webhooks.relay import DeliverySpan, Tracing, untraced
-from restante.webhooks.scheduler import CallbackLease
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider

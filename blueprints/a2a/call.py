@@ -11,8 +11,8 @@ from flask import Response
 from sqlalchemy.orm import Session
 
 from blueprints.a2a import legacy
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.json_rpc import Message
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.json_rpc import Message
 from restante.a2a.agents import Channel, open_channel
 from restante.a2a.errors import A2AError
 from restante.auth.authenticator import Caller

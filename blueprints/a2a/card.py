@@ -9,7 +9,7 @@ from flask import Blueprint, Response, request
 
 from blueprints.a2a import legacy
 from blueprints.a2a.endpoint import VERSION, VERSION_PARAMETER, read_version
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from blueprints.oauth.authorization_code import PATH as AUTHORIZATION_PATH
 from blueprints.oauth.server import TOKEN_PATH
 from restante import __version__

@@ -18,11 +18,11 @@ from blueprints.a2a.call import A2ACall, ResponseEncoder, serialize_error
 from blueprints.a2a.methods import METHODS
 from blueprints.a2a.stream import build_frame
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE
-from blueprints.api import json_rpc
-from blueprints.api.auth import PUBLISH_ACCESS, requires
-from blueprints.api.call import LATENCY_START_KEY, ApiResponse
-from blueprints.api.problems import UnsupportedMediaType
-from blueprints.api.protocol_auth import authenticate
+from blueprints.api_common import json_rpc
+from blueprints.api_common.auth import PUBLISH_ACCESS, requires
+from blueprints.api_common.call import LATENCY_START_KEY, ApiResponse
+from blueprints.api_common.problems import UnsupportedMediaType
+from blueprints.api_common.protocol_auth import authenticate
 from restante.a2a.agents import find_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
 from restante.permissions.protocols import AgentProtocol

@@ -11,7 +11,7 @@ from typing import Any
 import orjson
 
 from blueprints.a2a.params import read_exactly
-from blueprints.api.json_rpc import Message
+from blueprints.api_common.json_rpc import Message
 from restante.a2a.errors import ExtendedCardNotConfigured, InvalidParams
 from restante.a2a.models import TaskState
 from restante.a2a.views import Json

@@ -17,7 +17,7 @@ from blueprints.a2a.params import (
     read_params,
 )
 from blueprints.a2a.stream import BlockingResponse, TaskFrames, follow_task
-from blueprints.api.parsing import traceparent
+from blueprints.api_common.parsing import traceparent
 from restante.a2a import listing, progress, send
 from restante.a2a.agents import Channel
 from restante.a2a.errors import PushNotSupported, UnsupportedOperation

@@ -7,8 +7,8 @@ from typing import Annotated, Any, TypeVar
 
 from pydantic import BeforeValidator, Field, ValidationError
 
-from blueprints.api.fields import coerce_whole_float
-from blueprints.api.raw_json import RawJson
+from blueprints.api_common.fields import coerce_whole_float
+from blueprints.api_common.raw_json import RawJson
 from restante.a2a import models
 from restante.a2a.errors import InvalidParams
 from restante.inbox.json_text import parse_exactly

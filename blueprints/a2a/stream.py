@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from blueprints.a2a.call import A2ACall, run_authorized
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator
-from blueprints.api.call import LATENCY_START_KEY
+from blueprints.api_common.call import LATENCY_START_KEY
 from restante.a2a.agents import Channel
 from restante.a2a.errors import A2AError, WaitEnded
 from restante.a2a.tasks import Task

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint
 
-from blueprints.api.auth import Access, any_of
+from blueprints.api_common.auth import Access, any_of
 from restante.permissions.roles import Permission, scopes_for_permission
 
 admin = Blueprint("admin", __name__, url_prefix="/api/v1/admin")

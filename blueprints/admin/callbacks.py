@@ -12,22 +12,22 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api.call import ApiRequest
-from blueprints.api.callback_schemas import (
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
     CallbackStatus,
     TenantWebhook,
     WebhookAttemptList,
     attempts_endpoint,
 )
-from blueprints.api.endpoint import Endpoint, Router
-from blueprints.api.fields import ListQuery, ReasonText, RequestModel
-from blueprints.api.responses import NextPageToken, PageItems, ResponseModel
+from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common.fields import ListQuery, ReasonText, RequestModel
+from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel
+from restante.callbacks import callbacks as webhook_callbacks
+from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
+from restante.callbacks.attempts import list_attempts
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
 from restante.permissions.roles import Permission
-from restante.webhooks import callbacks as webhook_callbacks
-from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
-from restante.webhooks.attempts import list_attempts
 from restante_server.extensions import app_state
 
 router = Router(admin, tag="Webhook administration")

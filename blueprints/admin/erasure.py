@@ -9,16 +9,16 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.admin.jobs import JOB_EXAMPLE, Job, describe_job
-from blueprints.api import schemas
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import Reason, RequestModel
-from blueprints.api.idempotency import run_once
-from blueprints.api.responses import ResponseModel
+from blueprints.api_common import schemas
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import Reason, RequestModel
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.responses import ResponseModel
+from restante.bulk.jobs import read_job
 from restante.erasure import agents, events
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
-from restante.quarantine.jobs import read_job
 
 router = Router(admin, tag="Publishing")
 

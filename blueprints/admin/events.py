@@ -10,18 +10,18 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api import schemas
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import AgentAddress, Reason, RequestModel, Slug
-from blueprints.api.idempotency import run_once
-from blueprints.api.responses import ResponseModel
+from blueprints.api_common import schemas
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.responses import ResponseModel
+from restante.bulk.jobs import TriageAction, TriageRequest
+from restante.bulk.waiting_events import WaitingFilter
 from restante.errors import RepublishRefused, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
-from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.republish import republish
-from restante.quarantine.waiting_events import WaitingFilter
 
 router = Router(admin, tag="Publishing")
 

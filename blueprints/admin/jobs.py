@@ -11,14 +11,14 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api import schemas
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.idempotency import run_once
-from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api_common import schemas
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.responses import ResponseModel, UtcTimestamp
+from restante.bulk import jobs
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
 
 router = Router(admin, tag="Jobs")
 

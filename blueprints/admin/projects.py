@@ -8,11 +8,17 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import JSON_INT, Backoff, ListQuery, RequestModel, Slug
-from blueprints.api.idempotency import run_once
-from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import JSON_INT, Backoff, ListQuery, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.responses import (
+    NextPageToken,
+    PageItems,
+    PublicId,
+    ResponseModel,
+    UtcTimestamp,
+)
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
 from restante.errors import LimitReached

@@ -15,19 +15,19 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api import fields, schemas
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.parsing import check_payload_size
-from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
+from blueprints.api_common import fields, schemas
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.parsing import check_payload_size
+from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id
+from restante.bulk.jobs import TriageAction, TriageRequest
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
-from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.selection import FailureFilter
 

@@ -9,12 +9,18 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin.agents import ClientsQuery, Grants, Name, Status, build_state_endpoint
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api import schemas
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Endpoint, Router
-from blueprints.api.fields import RequestModel
-from blueprints.api.idempotency import reject_idempotency_key
-from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
+from blueprints.api_common import schemas
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common.fields import RequestModel
+from blueprints.api_common.idempotency import reject_idempotency_key
+from blueprints.api_common.responses import (
+    NextPageToken,
+    PageItems,
+    PublicId,
+    ResponseModel,
+    UtcTimestamp,
+)
 from restante.accounts.clients import ClientStatus, read_client, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service

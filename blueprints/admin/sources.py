@@ -8,13 +8,19 @@ from pydantic import BaseModel, ConfigDict, Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api import schemas
-from blueprints.api.auth import any_of
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import AgentAddress, ListQuery, RequestModel, Slug
-from blueprints.api.idempotency import run_once
-from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import any_of
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import AgentAddress, ListQuery, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.responses import (
+    NextPageToken,
+    PageItems,
+    PublicId,
+    ResponseModel,
+    UtcTimestamp,
+)
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
 from restante.permissions.roles import Permission

@@ -8,10 +8,10 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import JSON_INT, RequestModel
-from blueprints.api.responses import ResponseModel
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import JSON_INT, RequestModel
+from blueprints.api_common.responses import ResponseModel
 from restante.accounts.origins import MAX_ORIGINS
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings

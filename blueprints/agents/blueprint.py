@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from flask import Blueprint
 from werkzeug.routing import BaseConverter
 
-from blueprints.api.fields import Slug
+from blueprints.api_common.fields import Slug
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 

@@ -12,35 +12,35 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api import schemas
-from blueprints.api.auth import describe_route, own_agent
-from blueprints.api.call import ApiRequest
-from blueprints.api.callback_schemas import (
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import describe_route, own_agent
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.callback_schemas import (
     CALLBACK_EXAMPLE,
     Webhook,
     WebhookAttemptList,
     attempts_endpoint,
 )
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import JSON_INT, ListQuery, RequestModel, Slug
-from blueprints.api.idempotency import hash_request, reject_idempotency_key
-from blueprints.api.parsing import idempotency_key
-from blueprints.api.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import JSON_INT, ListQuery, RequestModel, Slug
+from blueprints.api_common.idempotency import hash_request, reject_idempotency_key
+from blueprints.api_common.parsing import idempotency_key
+from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.audit.entries import Action
 from restante.auth.denials import DeniedRequest
-from restante.egress.url import Target
-from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
-from restante.ids import Prefix, parse_id
-from restante.permissions.scopes import ScopeAction
-from restante.webhooks import registration
-from restante.webhooks.attempts import list_own_attempts
-from restante.webhooks.callbacks import (
+from restante.callbacks import registration
+from restante.callbacks.attempts import list_own_attempts
+from restante.callbacks.callbacks import (
     Callback,
     CallbackMode,
     find_callback,
     list_agent_callbacks,
 )
-from restante.webhooks.challenger import RegistrationKey
+from restante.callbacks.challenger import RegistrationKey
+from restante.egress.url import Target
+from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
+from restante.ids import Prefix, parse_id
+from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Webhooks")

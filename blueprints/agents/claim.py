@@ -19,13 +19,13 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.settle import AttemptError, SettleRequest, SettleResult, settle_then_claim
-from blueprints.api import fields, schemas
-from blueprints.api.auth import own_agent
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.parsing import traceparent
-from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
+from blueprints.api_common import fields, schemas
+from blueprints.api_common.auth import own_agent
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.parsing import traceparent
+from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
 from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult

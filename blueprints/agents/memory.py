@@ -9,13 +9,13 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.read import QueryProjects
-from blueprints.api import fields, schemas
-from blueprints.api.auth import Access, own_agent
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import NO_STORE, REVALIDATE_HEADERS, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.parsing import RAW_FIELDS, read_precondition
-from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api_common import fields, schemas
+from blueprints.api_common.auth import Access, own_agent
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import NO_STORE, REVALIDATE_HEADERS, ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.parsing import RAW_FIELDS, read_precondition
+from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante import errors
 from restante.accounts.names import resolve_agent_id
 from restante.coordination import memory

@@ -14,11 +14,11 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.api import fields, schemas
-from blueprints.api.auth import own_agent
-from blueprints.api.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api_common import fields, schemas
+from blueprints.api_common.auth import own_agent
+from blueprints.api_common.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
 from restante.ids import Prefix, parse_id
 from restante.inbox.leasing.commit import commit_through

@@ -33,17 +33,17 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api import fields as api_fields
-from blueprints.api import schemas
-from blueprints.api.auth import own_agent
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse, Settled
-from blueprints.api.endpoint import Router, grouped, run_as_caller
-from blueprints.api.middleware import get_event_traceparent
-from blueprints.api.problems import serialize_problem
-from blueprints.api.raw_json import RawJson
-from blueprints.api.responses import ResponseModel, UtcTimestamp
-from blueprints.api.schemas import Problem, Status
+from blueprints.api_common import fields as api_fields
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import own_agent
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse, Settled
+from blueprints.api_common.endpoint import Router, grouped, run_as_caller
+from blueprints.api_common.middleware import get_event_traceparent
+from blueprints.api_common.problems import serialize_problem
+from blueprints.api_common.raw_json import RawJson
+from blueprints.api_common.responses import ResponseModel, UtcTimestamp
+from blueprints.api_common.schemas import Problem, Status
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
 from restante.context import PROGRESS_BYTES
 from restante.errors import (

@@ -9,13 +9,13 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api import schemas
-from blueprints.api.auth import Access
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import RequestModel
-from blueprints.api.idempotency import reject_idempotency_key
-from blueprints.api.responses import OptionalText, ResponseModel, UtcTimestamp
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import Access
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import RequestModel
+from blueprints.api_common.idempotency import reject_idempotency_key
+from blueprints.api_common.responses import OptionalText, ResponseModel, UtcTimestamp
 from restante.accounts.enrollment import require_fresh_token
 from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import TokenTooOld, TooManyKeys

@@ -9,12 +9,12 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, MemoryEntry
-from blueprints.api import schemas
-from blueprints.api.auth import own_agent
-from blueprints.api.call import ApiRequest, ApiResponse, GzippedResponse, accepts_gzip
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import PageToken, QueryLimit, QueryModel
-from blueprints.api.responses import NextPageToken, ResponseModel
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import own_agent
+from blueprints.api_common.call import ApiRequest, ApiResponse, GzippedResponse, accepts_gzip
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import PageToken, QueryLimit, QueryModel
+from blueprints.api_common.responses import NextPageToken, ResponseModel
 from restante.coordination.state import read_state
 from restante.permissions.scopes import ScopeAction
 

@@ -19,8 +19,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api.agent_path import resolve_own_agent
-from blueprints.api.auth import (
+from blueprints.api_common.agent_path import resolve_own_agent
+from blueprints.api_common.auth import (
     authenticate_claims,
     check_signature,
     confirm_now,
@@ -29,13 +29,13 @@ from blueprints.api.auth import (
     own_agent,
     requires,
 )
-from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import QueryCursor, QueryModel
-from blueprints.api.idempotency import reject_idempotency_key
-from blueprints.api.parsing import read_content, read_query
-from blueprints.api.responses import ResponseModel
+from blueprints.api_common.body_limits import SMALL_BODY_BYTES
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import QueryCursor, QueryModel
+from blueprints.api_common.idempotency import reject_idempotency_key
+from blueprints.api_common.parsing import read_content, read_query
+from blueprints.api_common.responses import ResponseModel
 from restante.accounts.names import ME
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket

@@ -22,17 +22,17 @@ from sqlalchemy.orm import Session
 from blueprints.agents import settle
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, Value
-from blueprints.api import schemas
-from blueprints.api.auth import Access
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router, run_as_caller
-from blueprints.api.fields import JSON_INT, MAX_INT64, RequestModel, Slug
-from blueprints.api.idempotency import run_once
-from blueprints.api.middleware import get_event_traceparent
-from blueprints.api.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
-from blueprints.api.problems import serialize_problem
-from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import Access
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router, run_as_caller
+from blueprints.api_common.fields import JSON_INT, MAX_INT64, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.middleware import get_event_traceparent
+from blueprints.api_common.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
+from blueprints.api_common.problems import serialize_problem
+from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers import publish as publishing
 from blueprints.producers import schemas as producer_schemas
 from restante.coordination import memory as agent_memory

@@ -8,31 +8,24 @@ from __future__ import annotations
 
 from flask import Blueprint, Flask
 
-from blueprints.console import (
-    errors,
-    filter_bar,
-    filters,
-    layout,
-    overview,
-    responses,
-    search,
-)
-from blueprints.console.access import (
+from blueprints.console import overview, search
+from blueprints.console.access import members, scopes, services
+from blueprints.console.callbacks import (
     callback_attempts,
     callback_health,
     callback_urls,
     callbacks,
-    members,
-    scopes,
-    services,
 )
-from blueprints.console.access.callback_status import callback_status_label
+from blueprints.console.callbacks.callback_status import callback_status_label
+from blueprints.console.common import errors, filter_bar, filters, layout, responses
+from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
+from blueprints.console.common.markdown import render_markdown
+from blueprints.console.coordination import assignments, rooms
 from blueprints.console.inboxes import (
     a2a,
     agent,
     agent_list_actions,
     agent_settings,
-    assignments,
     bulk_cancel,
     conversations,
     credentials,
@@ -42,10 +35,8 @@ from blueprints.console.inboxes import (
     leases,
     metrics,
     retries,
-    rooms,
 )
 from blueprints.console.inboxes import listing as inboxes
-from blueprints.console.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.login import (
     account,
     consent,
@@ -56,13 +47,13 @@ from blueprints.console.login import (
     sign_in,
     sudo,
 )
-from blueprints.console.markdown import render_markdown
 from blueprints.console.onboarding import checklist, connect, new_agent, send_event
-from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
 from blueprints.console.questions import answering
 from blueprints.console.questions import inboxes as question_inboxes
+from blueprints.console.schedules import schedules
+from blueprints.console.sources import source_secrets, sources
 from blueprints.console.tenant import audit, platform, projects, settings
 from restante.inbox.error_text import summarize_error
 from restante_server.extensions import app_state

@@ -9,10 +9,12 @@ from flask import Blueprint, g, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
-from blueprints.console.guard import login_required, permission_required
-from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
-from blueprints.console.layout import load_badges
-from blueprints.console.user import current_user, is_local_demo
+from blueprints.console.common.guard import login_required, permission_required
+from blueprints.console.common.history_charts import ChartSet, find_obstacle, load_charts
+from blueprints.console.common.layout import load_badges
+from blueprints.console.common.user import current_user, is_local_demo
+from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
+from restante.callbacks.secrets import CallbackSecrets
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.operations.sample_data import can_load_sample_data, load_sample_data
@@ -31,8 +33,6 @@ from restante.reporting.stats.depths import EMPTY, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
 from restante.storage.clock import database_now
-from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
-from restante.webhooks.secrets import CallbackSecrets
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("overview", __name__)

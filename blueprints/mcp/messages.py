@@ -18,7 +18,7 @@ from mcp_types.methods import validate_client_request
 from pydantic import ValidationError
 from werkzeug.datastructures import Headers
 
-from blueprints.api.json_rpc import (
+from blueprints.api_common.json_rpc import (
     InvalidParams,
     InvalidRequest,
     Message,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from blueprints.api.auth import audit_denial
-from blueprints.api.call import ApiRequest
-from blueprints.api.json_rpc import InvalidParams
+from blueprints.api_common.auth import audit_denial
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.json_rpc import InvalidParams
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.leases import WAIT_STEP, Event, describe_sender, parse_event

@@ -20,9 +20,9 @@ from flask import Blueprint, Request, Response, request
 from sqlalchemy.orm import Session
 from werkzeug.exceptions import HTTPException, InternalServerError
 
-from blueprints.api.admission import remember_client
-from blueprints.api.auth import REALM
-from blueprints.api.call import read_form, request_id
+from blueprints.api_common.admission import remember_client
+from blueprints.api_common.auth import REALM
+from blueprints.api_common.call import read_form, request_id
 from restante.accounts.enrollment import AuthenticatedClient, authenticate_client
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.denials import OAuthAttempt

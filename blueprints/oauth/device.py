@@ -9,7 +9,7 @@ from authlib.oauth2.rfc6749 import InvalidClientError, JsonResponse
 from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
 from flask import Blueprint, Response, request
 
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients, server
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import count_device_login

@@ -10,7 +10,7 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response
 
-from blueprints.api.auth import RESOURCE_METADATA_PATH, public, requires
+from blueprints.api_common.auth import RESOURCE_METADATA_PATH, public, requires
 from blueprints.oauth import authorization_code, clients, device, registration, revocation
 from blueprints.oauth.browser_clients import SIGNING_ALGORITHMS
 from blueprints.oauth.server import TOKEN_PATH, server

@@ -15,8 +15,8 @@ from authlib.oauth2.rfc7591 import (
 from flask import Blueprint, Response, request
 from joserfc.errors import JoseError
 
-from blueprints.api.auth import public, requires
-from blueprints.api.call import read_form
+from blueprints.api_common.auth import public, requires
+from blueprints.api_common.call import read_form
 from blueprints.oauth import clients
 from blueprints.oauth.server import server
 from restante.auth.oauth import login_clients

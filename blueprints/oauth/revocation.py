@@ -8,7 +8,7 @@ from authlib.oauth2.rfc7009 import RevocationEndpoint
 from authlib.oauth2.rfc7662 import IntrospectionEndpoint
 from flask import Blueprint, Response, request
 
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients
 from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
 from restante.auth.oauth.revocation import ActiveToken, TokenHolder, introspect, revoke

@@ -22,7 +22,7 @@ from authlib.oauth2.rfc8628 import (
 )
 from flask import Blueprint, Response, request
 
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients, server
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants

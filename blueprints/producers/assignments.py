@@ -8,14 +8,14 @@ from orjson import Fragment
 from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
 
-from blueprints.api import fields, schemas
-from blueprints.api.auth import PUBLISH_ACCESS, any_of
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.idempotency import run_once
-from blueprints.api.parsing import check_payload_size
-from blueprints.api.responses import ResponseModel, UtcTimestamp
+from blueprints.api_common import fields, schemas
+from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.parsing import check_payload_size
+from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante import errors

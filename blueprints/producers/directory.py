@@ -7,12 +7,12 @@ from typing import Annotated
 from pydantic import Field
 from sqlalchemy.orm import Session
 
-from blueprints.api import schemas
-from blueprints.api.auth import PUBLISH_ACCESS
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import ListQuery, PrintableText, Slug
-from blueprints.api.responses import NextPageToken, ResponseModel
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import PUBLISH_ACCESS
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import ListQuery, PrintableText, Slug
+from blueprints.api_common.responses import NextPageToken, ResponseModel
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.publish import Presence
 from restante.context import PAGE_EXAMINED

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pydantic import Field
 from sqlalchemy.orm import Session
 
-from blueprints.api.auth import any_of
-from blueprints.api.call import ApiRequest
-from blueprints.api.endpoint import Router
-from blueprints.api.responses import ResponseModel
+from blueprints.api_common.auth import any_of
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.responses import ResponseModel
 from blueprints.producers.blueprint import coordination
 from restante.accounts.grants import list_publishable_projects
 from restante.permissions.scopes import ScopeAction, TenantScope

@@ -17,15 +17,15 @@ from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api import fields, schemas
-from blueprints.api.auth import PUBLISH_ACCESS, any_of
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import BYTES_PER_EVENT, Router, grouped
-from blueprints.api.idempotency import get_request_key
-from blueprints.api.middleware import get_event_traceparent, record_published
-from blueprints.api.parsing import rewrite_pointers
-from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
+from blueprints.api_common import fields, schemas
+from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import BYTES_PER_EVENT, Router, grouped
+from blueprints.api_common.idempotency import get_request_key
+from blueprints.api_common.middleware import get_event_traceparent, record_published
+from blueprints.api_common.parsing import rewrite_pointers
+from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.producers.schemas import (
     MAX_EVENTS,
     MAX_TOTAL_BYTES,

@@ -12,14 +12,20 @@ from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
-from blueprints.api import schemas
-from blueprints.api.auth import PUBLISH_ACCESS, any_of
-from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
-from blueprints.api.fields import ListQuery, PrintableText, RequestModel
-from blueprints.api.idempotency import run_once
-from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
+from blueprints.api_common import schemas
+from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.fields import ListQuery, PrintableText, RequestModel
+from blueprints.api_common.idempotency import run_once
+from blueprints.api_common.responses import (
+    NextPageToken,
+    PageItems,
+    PublicId,
+    ResponseModel,
+    UtcTimestamp,
+)
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
 from restante.errors import (

@@ -17,8 +17,8 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError
 
-from blueprints.api import fields
-from blueprints.api.raw_json import RawJson
+from blueprints.api_common import fields
+from blueprints.api_common.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id

@@ -11,12 +11,12 @@ from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, request
 
-from blueprints.api.admission import admit_caller, admit_pieces, read_admitted
-from blueprints.api.auth import public, requires
-from blueprints.api.call import ApiResponse
-from blueprints.api.middleware import record_published
-from blueprints.api.parsing import iter_content
-from blueprints.api.problems import BodyTooLarge, MalformedJson
+from blueprints.api_common.admission import admit_caller, admit_pieces, read_admitted
+from blueprints.api_common.auth import public, requires
+from blueprints.api_common.call import ApiResponse
+from blueprints.api_common.middleware import record_published
+from blueprints.api_common.parsing import iter_content
+from blueprints.api_common.problems import BodyTooLarge, MalformedJson
 from restante import errors
 from restante.ids import Prefix, parse_id
 from restante.inbox.publishing.publication import serialize_published

@@ -8,7 +8,7 @@ from flask import Blueprint, Response
 from orjson import dumps
 from sqlalchemy.orm import Session
 
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from restante.errors import DatabaseRewound, RestanteError
 from restante.inbox.timers import oldest_due
 from restante.storage.clock import database_now

@@ -5,9 +5,9 @@ from __future__ import annotations
 from flask import Blueprint, redirect, render_template, request
 from werkzeug import Response
 
-from blueprints.api.auth import public, requires
-from blueprints.console.cookies import SESSION_COOKIE, read_cookie
-from blueprints.console.responses import add_security_headers, home_url
+from blueprints.api_common.auth import public, requires
+from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
+from blueprints.console.common.responses import add_security_headers, home_url
 from blueprints.public.problems import page_response
 from restante_server.extensions import app_state
 

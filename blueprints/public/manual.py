@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, render_template, request, send_from_directory
 
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from blueprints.public import problems
 from blueprints.public.manual_pages import FOLDER, INDEX, list_page_names, load_page, load_sidebar
 from blueprints.public.manual_search import MAX_QUERY_LENGTH, search

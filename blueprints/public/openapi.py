@@ -17,9 +17,9 @@ from orjson import OPT_INDENT_2, dumps, loads
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
-from blueprints.api.auth import public, requires
-from blueprints.api.endpoint import Endpoint, get_endpoint
-from blueprints.api.problems import (
+from blueprints.api_common.auth import public, requires
+from blueprints.api_common.endpoint import Endpoint, get_endpoint
+from blueprints.api_common.problems import (
     MEDIA_TYPE,
     PROBLEM_TYPES,
     BodyTooLarge,
@@ -29,7 +29,7 @@ from blueprints.api.problems import (
     UnsupportedMediaType,
     problem_example,
 )
-from blueprints.api.schemas import (
+from blueprints.api_common.schemas import (
     AGENT_ID,
     CALLBACK_ID,
     EVENT_ID,

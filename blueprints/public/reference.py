@@ -6,7 +6,7 @@ import secrets
 
 from flask import Blueprint, Response, make_response, render_template
 
-from blueprints.api.auth import public, requires
+from blueprints.api_common.auth import public, requires
 from blueprints.public.problems import add_security_headers
 
 blueprint = Blueprint("docs", __name__)

@@ -11,8 +11,8 @@ from pathlib import Path
 from flask import Response, request, send_file, send_from_directory
 from werkzeug.security import safe_join
 
-from blueprints.api.auth import public, requires
-from blueprints.api.call import accepts_gzip
+from blueprints.api_common.auth import public, requires
+from blueprints.api_common.call import accepts_gzip
 from blueprints.public.problems import add_security_headers
 from restante_server.app_root import APP_ROOT
 

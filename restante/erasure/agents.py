@@ -19,6 +19,8 @@ from sqlalchemy.orm import QueryableAttribute, Session
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.bulk.jobs import JobState, TriageAction, insert_job
+from restante.bulk.runner import ScanProgress
 from restante.erasure.copies import find_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
@@ -45,8 +47,6 @@ from restante.models.inbox import (
 from restante.models.schedules import Schedule
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.quarantine.jobs import JobState, TriageAction, insert_job
-from restante.quarantine.runner import ScanProgress
 from restante.schedules.template import load_template
 
 SCAN_SIZE = 500

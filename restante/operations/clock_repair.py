@@ -12,6 +12,8 @@ from sqlalchemy import case, delete, exists, func, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.throttle import HOUR
+from restante.callbacks import delivery
+from restante.callbacks.approval import RECHALLENGE_INTERVAL
 from restante.inbox import indexes, locks, transitions
 from restante.lifecycle import State, Trigger
 from restante.member_notifications.notifier import MAX_BACKOFF
@@ -34,8 +36,6 @@ from restante.models.notifications import Node
 from restante.models.stats import Sample, TenantHistory
 from restante.storage.clock import CLOCK_TOLERANCE, clock_offset, database_now, utc_now_plus
 from restante.storage.loading import change_rows
-from restante.webhooks import delivery
-from restante.webhooks.approval import RECHALLENGE_INTERVAL
 
 BATCH_SIZE = 200
 

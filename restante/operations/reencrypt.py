@@ -17,6 +17,7 @@ from sqlalchemy.orm import QueryableAttribute, Session
 from restante.auth import server_keys
 from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
+from restante.callbacks import secrets as callback_secrets
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.ids import Prefix, encode_id
 from restante.member_notifications import channels
@@ -27,7 +28,6 @@ from restante.models.sources import SourceSecret
 from restante.sources import secrets as source_secrets
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
-from restante.webhooks import secrets as callback_secrets
 
 BATCH_SIZE = 200
 

@@ -17,6 +17,11 @@ from restante.accounts.grants import replace_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.projects import load_projects
+from restante.callbacks.approval import ChallengeResult, record_challenge
+from restante.callbacks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
+from restante.callbacks.challenge import ChallengeFailure
+from restante.callbacks.registration import CallbackConfig, register
+from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.url import parse_url
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.failures import Failure
@@ -31,11 +36,6 @@ from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import parse_scopes
 from restante.questions.inboxes import create_question_inbox
 from restante.tokens import new_secret
-from restante.webhooks.approval import ChallengeResult, record_challenge
-from restante.webhooks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
-from restante.webhooks.challenge import ChallengeFailure
-from restante.webhooks.registration import CallbackConfig, register
-from restante.webhooks.secrets import CallbackSecrets
 
 TENANT = PROJECT = "demo"
 _PRODUCER = "shop"

@@ -20,6 +20,10 @@ from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import EndingLogin, list_ending_logins
+from restante.bulk.jobs import TriageJob
+from restante.bulk.remaining import list_stopped_jobs
+from restante.callbacks import callbacks
+from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
 from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
 from restante.inbox.indexes import AT_ONCE, select_events
@@ -32,8 +36,6 @@ from restante.models.stats import Sample
 from restante.models.types import not_null
 from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
-from restante.quarantine.jobs import TriageJob
-from restante.quarantine.remaining import list_stopped_jobs
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
 from restante.reporting.stats.depths import InboxDepth, measure_tenant
@@ -44,8 +46,6 @@ from restante.schedules.manage import Schedule, list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
-from restante.webhooks import callbacks
-from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
 
 MAX_NEARLY_FULL = 20
 

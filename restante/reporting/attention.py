@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from restante.callbacks.callbacks import Callback
 from restante.ids import Prefix, encode_id
 from restante.reporting.alerts import Alerts
 from restante.reporting.urgency import Urgency
-from restante.webhooks.callbacks import Callback
 
 ProblemIds = tuple[str, str | None]
 """An ID that stays the same while a problem lasts, and the public ID of the resource to name.

@@ -9,14 +9,14 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
+from restante.bulk.jobs import TriageJob
+from restante.bulk.runner import CANARY_TIMEOUT
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
-from restante.quarantine.jobs import TriageJob
-from restante.quarantine.runner import CANARY_TIMEOUT
 from restante.reporting.inboxes import InboxOverview, read_inbox
 from restante.storage.clock import database_now
 

@@ -17,6 +17,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.auth.access import find_claimable_projects
+from restante.callbacks import callbacks
+from restante.callbacks.scheduler import load_delivery_permissions
 from restante.ids import Prefix, parse_id
 from restante.inbox import indexes, rows
 from restante.inbox.outages import MAX_REPORT_GAP
@@ -29,8 +31,6 @@ from restante.models.callbacks import Callback
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
-from restante.webhooks import callbacks
-from restante.webhooks.scheduler import load_delivery_permissions
 
 
 class WaitReason(StrEnum):

@@ -11,12 +11,12 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
+from restante.bulk import jobs
+from restante.bulk.jobs import JobState, TriageAction, TriageJob, TriageRequest
+from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.quarantine import jobs
-from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
-from restante.quarantine.waiting_events import WaitingFilter, check_names
 from restante_server.cli import base
 from restante_server.cli.accounts import find_agent
 from restante_server.cli.jobs import finish_job

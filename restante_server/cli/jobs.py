@@ -7,10 +7,10 @@ from contextlib import suppress
 from functools import partial
 
 from restante.accounts.operators import Administrator
+from restante.bulk import jobs
+from restante.bulk.jobs import JobState, TriageJob
+from restante.bulk.runner import BatchConflict, run_batch
 from restante.erasure.agents import erase_agent_batch
-from restante.quarantine import jobs
-from restante.quarantine.jobs import JobState, TriageJob
-from restante.quarantine.runner import BatchConflict, run_batch
 from restante.storage.transaction import Database
 from restante_server.cli.progress import Progress
 

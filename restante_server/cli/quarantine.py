@@ -19,13 +19,13 @@ from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
+from restante.bulk import jobs
+from restante.bulk.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.error_text import summarize_error
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
-from restante.quarantine import jobs
-from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content

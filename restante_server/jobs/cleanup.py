@@ -7,6 +7,8 @@ from functools import partial
 
 from restante.a2a import retention as a2a_retention
 from restante.auth.oauth.refresh_tokens import prune_families
+from restante.bulk import remaining
+from restante.callbacks.registration import prune_callbacks
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.coordination.rooms import prune_rooms
 from restante.inbox.leasing.resume import report_overdue_quarantines
@@ -55,11 +57,9 @@ from restante.models.stats import InboxHistory, Sample, TenantHistory
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
-from restante.quarantine import remaining
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
-from restante.webhooks.registration import prune_callbacks
 from restante_server.jobs.base import Job, JobResult
 
 EXPIRY_COLUMNS = (

@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.throttle import end_hours
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.server_keys import rotate_due_keys
+from restante.bulk import runner
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
@@ -22,7 +23,6 @@ from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import incarnation
-from restante.quarantine import runner
 from restante.sources.refusals import RefusalCounter
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.mysql.rewind import RewindDetector

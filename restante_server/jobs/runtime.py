@@ -21,6 +21,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from restante.callbacks.relay import Relay
 from restante.inbox.timers import DUE_TIMERS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
@@ -39,7 +40,6 @@ from restante.storage.due import DueQuery
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.transaction import Database
-from restante.webhooks.relay import Relay
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
 from restante_server.extensions import AppState, make_egress, make_member_notifier
@@ -50,13 +50,13 @@ from restante_server.jobs.base import (
     JobResult,
     log,
 )
+from restante_server.jobs.callbacks import WebhookJob, make_relay, send_challenges
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.clock import ClockChecker
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
-from restante_server.jobs.webhooks import WebhookJob, make_relay, send_challenges
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
 from restante_server.tracing import flush_spans, make_tracer_provider

@@ -27,7 +27,7 @@ from testkit.serving import SECRET_KEY, RestanteCommand, Served
 from testkit.signer import Signer
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import call, fetch_token
-from tests.blueprints.api.test_signed_served import Caller
+from tests.blueprints.api_common.test_signed_served import Caller
 
 NEWER_KEY = "another-secret-key-for-tests-that-is-long"
 SCOPE = "agent:main:read"

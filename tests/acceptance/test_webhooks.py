@@ -14,7 +14,7 @@ import trustme
 from http_message_signatures import InvalidSignature
 from standardwebhooks import WebhookVerificationError
 
-from restante.webhooks.secrets import compute_challenge_response
+from restante.callbacks.secrets import compute_challenge_response
 from restante_agent.webhook import Delivery, Receiver, VerificationError
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import skip_if_unavailable

@@ -1,6 +1,6 @@
 """Every route rejects tokens that are meant for another audience or another tenant.
 
-tests/blueprints/api/test_all_routes_tokens.py covers the other kinds of invalid tokens.
+tests/blueprints/api_common/test_all_routes_tokens.py covers the other kinds of invalid tokens.
 """
 
 from __future__ import annotations

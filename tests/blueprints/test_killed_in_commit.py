@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, event, select, update
 
-from blueprints.api.endpoint import get_endpoint
+from blueprints.api_common.endpoint import get_endpoint
+from restante.bulk.runner import run_batch
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.models.bulk import BulkJob
-from restante.quarantine.runner import run_batch
 from tests.blueprints.support.killed_requests import (
     Moment,
     count_changes,

@@ -12,7 +12,7 @@ from hypothesis import settings as hypothesis_settings
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox import Publication, message, producer_of, publish
-from tests.blueprints.api.test_validation import JSON, pointers
+from tests.blueprints.api_common.test_validation import JSON, pointers
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.json_texts import OBJECTS, VALUES

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from flask import Flask
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import get_access
+from blueprints.api_common.auth import get_access
 from restante.permissions.roles import Role, role_allows
 
 NO_PAGES = frozenset({"/consent"})

@@ -16,12 +16,12 @@ from sqlalchemy.orm import Session
 from restante.accounts.operators import Administrator, Operator, invite_operator
 from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.auth.login.sessions import LoginMethod, begin_session
+from restante.bulk.runner import run_batch
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.members import Member
 from restante.models.schedules import Schedule
 from restante.permissions.roles import Role
-from restante.quarantine.runner import run_batch
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure

@@ -19,9 +19,9 @@ import pytest
 import trustme
 from playwright.sync_api import Browser, Page, expect
 
+from restante.callbacks.secrets import compute_challenge_response
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante.webhooks.secrets import compute_challenge_response
 from restante_agent import Client
 from restante_agent.messages import Request
 from restante_agent.protocol.calls.base import Call

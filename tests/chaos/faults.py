@@ -14,7 +14,7 @@ import pymysql
 from sqlalchemy import Connection, NullPool, create_engine, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from restante.webhooks.callbacks import CallbackTransition
+from restante.callbacks.callbacks import CallbackTransition
 from testkit.servers import Server
 from testkit.serving import Served
 from testkit.waiting import wait_until

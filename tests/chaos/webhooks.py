@@ -19,20 +19,20 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import IN_PROCESS
+from restante.callbacks import registration
+from restante.callbacks.callbacks import Callback, CallbackTransition
+from restante.callbacks.scheduler import load_delivery_permissions
 from restante.egress.policy import Policy, parse_allowlist
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import CallbackChallenge
 from restante.models.inbox import InboxEvent
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante.webhooks import registration
-from restante.webhooks.callbacks import Callback, CallbackTransition
-from restante.webhooks.scheduler import load_delivery_permissions
 from testkit.ports import free_port
 from tests.chaos.history import Journal
 from tests.chaos.storage import Storage
+from tests.restante.callbacks.fakes import Hooks
 from tests.restante.egress.servers import read_request
-from tests.restante.webhooks.fakes import Hooks
 
 HOST = "localhost"
 REFUSED_SHARE = 0.03

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from blueprints.api.problems import PROBLEM_TYPES
+from blueprints.api_common.problems import PROBLEM_TYPES
 from tests.docs.pages import ROOT
 
 

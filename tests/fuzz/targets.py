@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import get_access
+from blueprints.api_common.auth import get_access
 from blueprints.mcp.tools import list_tools
 from blueprints.mcp.tools.context import Options
 from blueprints.public.openapi import get_document

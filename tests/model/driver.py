@@ -19,6 +19,8 @@ from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import ClientStatus, set_status
+from restante.bulk.jobs import TriageAction, TriageRequest, start_job
+from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
 from restante.coordination.routing import RoutingPolicy
@@ -42,8 +44,6 @@ from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.operations.restore import restore_inboxes
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
-from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
-from restante.quarantine.waiting_events import WaitingFilter
 from restante.reporting.waits import get_receipt_with_reason
 from restante.storage.transaction import Database
 from restante_server.config import Settings

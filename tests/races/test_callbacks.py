@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from restante.audit.entries import IN_PROCESS
+from restante.callbacks.callbacks import CallbackMode, CallbackTransition
+from restante.callbacks.registration import CallbackConfig, check_callback_url
+from restante.callbacks.scheduler import Capacity
 from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
-from restante.webhooks.callbacks import CallbackMode, CallbackTransition
-from restante.webhooks.registration import CallbackConfig, check_callback_url
-from restante.webhooks.scheduler import Capacity
 from testkit.factories import make_tenant
 from tests.blueprints.support.callbacks import SECRET
-from tests.restante.webhooks.fakes import VERBS, Hooks
+from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
 

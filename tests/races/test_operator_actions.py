@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from restante.bulk import remaining
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from restante.quarantine import remaining
 from testkit.factories import AgentInbox
 from tests.races.players import Player
 from tests.races.verbs import (
@@ -17,8 +17,8 @@ from tests.races.verbs import (
     operator_releasing,
     scavenging,
 )
+from tests.restante.bulk.test_canary import stop_canary_job
 from tests.restante.quarantine.factories import admin_of
-from tests.restante.quarantine.test_canary import stop_canary_job
 
 pytestmark = pytest.mark.servers_only
 with_and_without_key = pytest.mark.parametrize("key", [None, "k"])

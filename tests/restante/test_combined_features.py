@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select, update
 
+from restante.bulk import jobs, runner
 from restante.coordination import assignments
 from restante.coordination.routing import RoutingPolicy
 from restante.erasure.agents import erase_agent_batch, start_agent_erasure
@@ -17,7 +18,6 @@ from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
 from restante.models.accounts import Project
 from restante.models.coordination import Assignment
-from restante.quarantine import jobs, runner
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import LaterSettled
 from restante.storage.transaction import Database

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from joserfc.jwk import OKPKey
 
+from restante.callbacks.challenge import new_challenge
+from restante.callbacks.secrets import compute_challenge_response
+from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
-from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import compute_challenge_response
-from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from restante_agent.webhook import ChallengeResponse, Delivery, Receiver, VerificationError
 
 NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"

@@ -9,8 +9,8 @@ from typing import Any
 import anyio.lowlevel
 from flask import Flask, request
 
-from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import compute_challenge_response
+from restante.callbacks.challenge import new_challenge
+from restante.callbacks.secrets import compute_challenge_response
 from restante_agent import Outage
 from restante_agent.handler_context import get_handler_context
 from restante_agent.webhook import Delivery, Receiver

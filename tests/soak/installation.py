@@ -20,12 +20,12 @@ from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.auth.login.links import LinkPurpose, create_link
+from restante.callbacks.secrets import compute_challenge_response
 from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante.webhooks.secrets import compute_challenge_response
 from restante_agent import NO_RETRY, Client, Publication
 from testkit.processes import Process
 from testkit.serving import RESTANTE, ROOT

@@ -18,8 +18,8 @@ from typing import Any
 from gunicorn.app.base import BaseApplication
 from gunicorn.workers.ggevent import GeventWorker
 
-from blueprints.api.auth import build_signature_message
-from blueprints.api.problems import get_problem_type, render_raw_problem
+from blueprints.api_common.auth import build_signature_message
+from blueprints.api_common.problems import get_problem_type, render_raw_problem
 from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
 from restante_server.serving.connections import OpenConnections

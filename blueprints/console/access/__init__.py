@@ -1,1 +1,1 @@
-"""Pages for scopes, members, services and callbacks."""
+"""Pages for scopes, members and services."""

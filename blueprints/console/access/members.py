@@ -7,10 +7,10 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import FormError, field_errors, previous_result, save_result
-from blueprints.console.guard import permission_required
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
+from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login import members
 from restante.auth.login.links import OperatorDisabled

@@ -11,12 +11,12 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import FormError, check_reason, read_reason
-from blueprints.console.guard import permission_required
+from blueprints.console.common.forms import FormError, check_reason, read_reason
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_live_agent, load_names, load_slugs
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.lookups import load_live_agent, load_names, load_slugs
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
 from restante.accounts import grants
 from restante.accounts.clients import Client, ClientStatus
 from restante.audit.entries import Action

@@ -11,12 +11,16 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.forms import FormError, field_errors
-from blueprints.console.guard import permission_required
-from blueprints.console.new_secrets import create_secret_once, redirect_with_secret, take_secret
+from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.new_secrets import (
+    create_secret_once,
+    redirect_with_secret,
+    take_secret,
+)
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from blueprints.console.onboarding.snippets import format_environment
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service

@@ -1,1 +1,1 @@
-"""Pages for inboxes, agents, events, assignments and rooms."""
+"""Pages for inboxes, agents and events."""

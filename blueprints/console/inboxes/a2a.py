@@ -6,9 +6,9 @@ from flask import Blueprint, redirect, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.guard import permission_required
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.user import current_user
 from restante.accounts.agents import change_agent
 from restante.accounts.tenants import load_protocols
 from restante.permissions.protocols import AgentProtocol

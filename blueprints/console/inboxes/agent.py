@@ -9,16 +9,18 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
-from blueprints.console.guard import permission_required
-from blueprints.console.lookups import load_names, load_slugs
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
+from blueprints.console.common.forms import FormError, check_reason, parse_count, read_reason
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
+from restante.callbacks.callbacks import list_for_review
+from restante.callbacks.health import load_health
 from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
@@ -30,8 +32,6 @@ from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.used_features import has_memory
-from restante.webhooks.callbacks import list_for_review
-from restante.webhooks.health import load_health
 
 blueprint = Blueprint("agent", __name__)
 

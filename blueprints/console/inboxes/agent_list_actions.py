@@ -6,12 +6,12 @@ from flask import Blueprint, redirect, request
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
-from blueprints.console.forms import InvalidInput, join_errors
-from blueprints.console.guard import permission_required
+from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
+from blueprints.console.common.forms import InvalidInput, join_errors
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.responses import attachment
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, parse_inbox_query
-from blueprints.console.responses import attachment
-from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agents
 from restante.audit.entries import Action
 from restante.lifecycle import Status

@@ -13,21 +13,21 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console import forms
-from blueprints.console.guard import CSRF_FIELD, permission_required
+from blueprints.console.common import forms
+from blueprints.console.common.guard import CSRF_FIELD, permission_required
+from blueprints.console.common.lookups import load_names
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
-from blueprints.console.lookups import load_names
 from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
 from blueprints.console.quarantine.jobs import start_job_once
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
+from restante.bulk import jobs
+from restante.bulk.jobs import TriageAction, TriageRequest
+from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
-from restante.quarantine.jobs import TriageAction, TriageRequest
-from restante.quarantine.waiting_events import WaitingFilter, check_names
 from restante.storage.clock import database_now
 
 blueprint = Blueprint("bulk_cancel", __name__)

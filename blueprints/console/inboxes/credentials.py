@@ -9,12 +9,12 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import FormError, field_errors, previous_result, save_result
-from blueprints.console.guard import permission_required
+from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
-from blueprints.console.user import current_user
 from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind

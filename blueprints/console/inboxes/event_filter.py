@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from sqlalchemy.orm import Session
 
-from blueprints.console.forms import INVALID_CHOICE, parse_times
+from blueprints.console.common.forms import INVALID_CHOICE, parse_times
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.accounts.projects import load_projects

@@ -10,17 +10,17 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
-from blueprints.console.filters import term
-from blueprints.console.forms import FormError
-from blueprints.console.guard import permission_required
+from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
+from blueprints.console.common.filters import term
+from blueprints.console.common.forms import FormError
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.json_format import with_redaction_labels
+from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.sealed import seal, unseal
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.event_filter import FILTER_FIELDS, ParsedFilter, parse_event_filter
-from blueprints.console.json_format import with_redaction_labels
-from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
-from blueprints.console.responses import render_form
-from blueprints.console.sealed import seal, unseal
-from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id

@@ -9,12 +9,12 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api.body_limits import BodyLimit
-from blueprints.console import forms
-from blueprints.console.guard import permission_required
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.console.common import forms
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
 from restante.accounts.clients import Client
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.deliver_now import deliver_now

@@ -12,13 +12,13 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.filter_bar import with_query
-from blueprints.console.forms import INVALID_CHOICE, parse_count, read_state_filter
-from blueprints.console.guard import permission_required
-from blueprints.console.history_charts import load_charts
+from blueprints.console.common.filter_bar import with_query
+from blueprints.console.common.forms import INVALID_CHOICE, parse_count, read_state_filter
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.history_charts import load_charts
+from blueprints.console.common.lookups import load_slugs
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import render_agent_page
-from blueprints.console.lookups import load_slugs
-from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status
 from restante.inbox.deliver_now import load_failed_claims

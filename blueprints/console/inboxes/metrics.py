@@ -6,8 +6,8 @@ from flask import Blueprint
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.guard import permission_required
-from blueprints.console.history_charts import load_charts
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.history_charts import load_charts
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.permissions.roles import Permission
 

@@ -9,10 +9,10 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import InvalidInput
-from blueprints.console.guard import permission_required
+from blueprints.console.common.forms import InvalidInput
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox
-from blueprints.console.user import current_user
 from restante.inbox.deliver_now import retry_failed
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission

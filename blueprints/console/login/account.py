@@ -10,11 +10,11 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import FormError
-from blueprints.console.guard import login_required, permission_required
-from blueprints.console.new_secrets import redirect_with_secret, take_secret
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
+from blueprints.console.common.forms import FormError
+from blueprints.console.common.guard import login_required, permission_required
+from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from restante.auth.login.links import create_device_link
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session

@@ -16,13 +16,13 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api.auth import public, requires
-from blueprints.console import cookies, responses
+from blueprints.api_common.auth import public, requires
 from blueprints.console.access.scope_labels import describe_scope
-from blueprints.console.forms import FormError
-from blueprints.console.guard import check_host, permission_required
+from blueprints.console.common import cookies, responses
+from blueprints.console.common.forms import FormError
+from blueprints.console.common.guard import check_host, permission_required
+from blueprints.console.common.user import current_user, is_local_demo
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
-from blueprints.console.user import current_user, is_local_demo
 from blueprints.oauth import authorization_code
 from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import resume_session

@@ -9,10 +9,10 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import FormError, field_errors
-from blueprints.console.guard import permission_required
+from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.user import current_user
 from blueprints.console.login.account import render_account
-from blueprints.console.user import current_user
 from restante.errors import RateLimited, ValidationFailed
 from restante.member_notifications.channels import delete_channel, save_channel
 from restante.member_notifications.messages import UNREACHABLE

@@ -13,11 +13,11 @@ from flask import Blueprint, redirect, request, url_for
 from werkzeug import Response
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from blueprints.api.auth import public, requires
-from blueprints.console import cookies
-from blueprints.console.guard import check_host, check_public_request
-from blueprints.console.responses import render_for_visitor, url_after_sign_in, url_with_next
-from blueprints.console.user import anonymous_origin
+from blueprints.api_common.auth import public, requires
+from blueprints.console.common import cookies
+from blueprints.console.common.guard import check_host, check_public_request
+from blueprints.console.common.responses import render_for_visitor, url_after_sign_in, url_with_next
+from blueprints.console.common.user import anonymous_origin
 from restante.auth.login import oidc_users
 from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
 from restante.auth.login.oidc_state import InvalidState

@@ -5,8 +5,8 @@ from __future__ import annotations
 from flask import request
 from sqlalchemy.orm import Session
 
-from blueprints.console.cookies import read_cookie
-from blueprints.console.responses import url_with_next
+from blueprints.console.common.cookies import read_cookie
+from blueprints.console.common.responses import url_with_next
 from restante.accounts.operators import Operator
 from restante.auth.login.passkeys import MAX_PASSKEYS
 from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty

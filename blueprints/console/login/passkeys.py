@@ -11,14 +11,14 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.cookies import SESSION_COOKIE, read_cookie
-from blueprints.console.filters import describe_browser
-from blueprints.console.forms import FormError, field_errors
-from blueprints.console.guard import login_required, permission_required
+from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
+from blueprints.console.common.filters import describe_browser
+from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.guard import login_required, permission_required
+from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
+from blueprints.console.common.user import current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
-from blueprints.console.responses import NEXT_FIELD, safe_next_url
-from blueprints.console.user import current_user
 from restante.auth.login import passkeys
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.errors import ValidationFailed

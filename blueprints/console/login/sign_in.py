@@ -7,9 +7,9 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.api.auth import public, requires
-from blueprints.console import responses
-from blueprints.console.cookies import (
+from blueprints.api_common.auth import public, requires
+from blueprints.console.common import responses
+from blueprints.console.common.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
     VISITOR_COOKIE,
@@ -18,10 +18,10 @@ from blueprints.console.cookies import (
     read_cookie,
     set_cookie,
 )
-from blueprints.console.guard import check_public_request, login_required
+from blueprints.console.common.guard import check_public_request, login_required
+from blueprints.console.common.user import anonymous_origin, current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
-from blueprints.console.user import anonymous_origin, current_user
 from restante.auth.login import links
 from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
 from restante.auth.login.relying_party import PasskeyFailure

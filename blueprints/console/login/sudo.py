@@ -7,10 +7,16 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.api.auth import requires, signed_in
-from blueprints.console import responses
-from blueprints.console.cookies import SESSION_COOKIE, VISITOR_COOKIE, read_cookie, set_cookie
-from blueprints.console.guard import check_public_request, find_sudo_form, login_required
+from blueprints.api_common.auth import requires, signed_in
+from blueprints.console.common import responses
+from blueprints.console.common.cookies import (
+    SESSION_COOKIE,
+    VISITOR_COOKIE,
+    read_cookie,
+    set_cookie,
+)
+from blueprints.console.common.guard import check_public_request, find_sudo_form, login_required
+from blueprints.console.common.user import current_user
 from blueprints.console.login.oidc import redirect_to_provider
 from blueprints.console.login.passkey_forms import (
     FAILURE_MESSAGES,
@@ -19,7 +25,6 @@ from blueprints.console.login.passkey_forms import (
     require_relying_party,
     url_after_link,
 )
-from blueprints.console.user import current_user
 from restante.auth.login.drafts import read_draft
 from restante.auth.login.links import LinkRejected, reauthenticate_by_link
 from restante.auth.login.relying_party import PasskeyFailure

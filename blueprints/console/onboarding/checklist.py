@@ -6,9 +6,9 @@ from flask import Blueprint, redirect
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.guard import permission_required
-from blueprints.console.responses import home_url
-from blueprints.console.user import current_user
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.responses import home_url
+from blueprints.console.common.user import current_user
 from restante.accounts.tenants import dismiss_checklist
 from restante.permissions.roles import Permission
 

@@ -10,22 +10,22 @@ from flask import Blueprint, render_template, request
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
-from blueprints.api.body_limits import BodyLimit
-from blueprints.console import forms
-from blueprints.console.guard import permission_required
-from blueprints.console.json_format import format_json
-from blueprints.console.lookups import load_names
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.console.common import forms
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.json_format import format_json
+from blueprints.console.common.lookups import load_names
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
+from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
 from restante.quarantine.amend import check_may_amend
 from restante.reporting.event_detail import inspect_event, read_payload
 from restante_server.extensions import app_state

@@ -16,8 +16,8 @@ from flask import url_for
 from sqlalchemy.orm import Session
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.forms import INVALID_CHOICE, InvalidInput, join_errors, parse_times
-from blueprints.console.user import current_user
+from blueprints.console.common.forms import INVALID_CHOICE, InvalidInput, join_errors, parse_times
+from blueprints.console.common.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, decode_id

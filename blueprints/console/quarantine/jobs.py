@@ -7,14 +7,14 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.forms import create_once
-from blueprints.console.guard import permission_required
-from blueprints.console.lookups import load_names
-from blueprints.console.user import current_user
+from blueprints.console.common.forms import create_once
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_names
+from blueprints.console.common.user import current_user
+from restante.bulk import jobs, remaining
+from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, decode_id, encode_id
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs, remaining
-from restante.quarantine.progress import list_job_progress
 from restante.reporting.canaries import load_canary
 
 blueprint = Blueprint("jobs", __name__)

@@ -11,18 +11,18 @@ from flask import Blueprint, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
-from blueprints.console.filter_bar import MAX_SUGGESTIONS
-from blueprints.console.forms import InvalidInput, join_errors
-from blueprints.console.guard import permission_required
-from blueprints.console.lookups import load_names, load_slugs
+from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
+from blueprints.console.common.forms import InvalidInput, join_errors
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_names, load_slugs
+from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
-from blueprints.console.user import current_user
+from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
+from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
-from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.quarantine.listing import list_quarantined
-from restante.quarantine.progress import list_job_progress
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import load_provider_message, read_content
 from restante.reporting.event_labels import load_labels

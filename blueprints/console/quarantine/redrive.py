@@ -11,21 +11,26 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api.body_limits import BodyLimit
-from blueprints.console import forms
-from blueprints.console.drafts import DRAFT_FIELD, TRIAGE_FORMS, load_triage_form, save_triage_form
-from blueprints.console.guard import permission_required
-from blueprints.console.lookups import load_names
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.console.common import forms
+from blueprints.console.common.drafts import (
+    DRAFT_FIELD,
+    TRIAGE_FORMS,
+    load_triage_form,
+    save_triage_form,
+)
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_names
+from blueprints.console.common.responses import render_form, render_form_error
+from blueprints.console.common.user import current_user
 from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.listing import list_causes
-from blueprints.console.responses import render_form, render_form_error
-from blueprints.console.user import current_user
+from restante.bulk import jobs
+from restante.bulk.progress import list_job_progress
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
-from restante.quarantine import jobs
-from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
 from restante.storage.clock import database_now

@@ -11,13 +11,13 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.api.body_limits import BodyLimit
-from blueprints.console.forms import FormError, field_errors
-from blueprints.console.guard import is_background_request, permission_required
-from blueprints.console.json_format import format_json
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.guard import is_background_request, permission_required
+from blueprints.console.common.json_format import format_json
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from blueprints.console.questions import proposals
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
 from restante.accounts.clients import Client, lookup_client
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id

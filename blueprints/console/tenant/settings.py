@@ -9,10 +9,10 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console import edit_form
-from blueprints.console.guard import permission_required
-from blueprints.console.responses import render_form
-from blueprints.console.user import current_user
+from blueprints.console.common import edit_form
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
 from restante.accounts.projects import list_projects
 from restante.accounts.tenants import TenantSettings, change_settings, read_settings
 from restante.permissions.protocols import AgentProtocol

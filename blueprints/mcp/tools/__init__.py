@@ -10,9 +10,9 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-from blueprints.api.auth import audit_denial
-from blueprints.api.call import ApiRequest
-from blueprints.api.json_rpc import InvalidParams
+from blueprints.api_common.auth import audit_denial
+from blueprints.api_common.call import ApiRequest
+from blueprints.api_common.json_rpc import InvalidParams
 from blueprints.mcp.tools import asking, inbox, memory, publishing, rooms, settling
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS
 from blueprints.mcp.tools.context import ToolContext

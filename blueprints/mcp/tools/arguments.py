@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
 
-from blueprints.api.fields import MAX_INT64, RawObject, RawValue
+from blueprints.api_common.fields import MAX_INT64, RawObject, RawValue
 from restante.coordination.memory import MAX_KEY_LENGTH
 
 RAW_ARGUMENTS = frozenset({"payload", "result", "progress", "value"})

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import orjson
 from pydantic import Field
 
-from blueprints.api.raw_json import RawJson
+from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools import arguments, outcomes
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import FIX_ARGUMENTS_STEP, ToolFailure

@@ -9,11 +9,11 @@ from orjson import Fragment
 from pydantic import Field
 from sqlalchemy.orm import Session
 
-from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.fields import QUERY_INT, ClaimId, Consumer, QueryModel, Slug
-from blueprints.api.internal import call_endpoint
-from blueprints.api.parsing import read_query
-from blueprints.api.raw_json import RawJson
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.fields import QUERY_INT, ClaimId, Consumer, QueryModel, Slug
+from blueprints.api_common.internal import call_endpoint
+from blueprints.api_common.parsing import read_query
+from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools.errors import ToolFailure
 from restante.ids import Prefix, encode_id
 from restante.permissions.principal import Principal, PrincipalKind

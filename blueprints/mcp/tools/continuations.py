@@ -14,8 +14,8 @@ import re
 from base64 import urlsafe_b64decode
 from dataclasses import replace
 
-from blueprints.api.parsing import parse_json_object
-from blueprints.api.problems import MalformedJson
+from blueprints.api_common.parsing import parse_json_object
+from blueprints.api_common.problems import MalformedJson
 from blueprints.mcp.tools import directory, memory, outcomes, rooms
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure

@@ -10,9 +10,9 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from blueprints.api.auth import own_agent
-from blueprints.api.call import ApiResponse
-from blueprints.api.long_polling import long_poll
+from blueprints.api_common.auth import own_agent
+from blueprints.api_common.call import ApiResponse
+from blueprints.api_common.long_polling import long_poll
 from blueprints.mcp.tools import leases
 from blueprints.mcp.tools.arguments import JsonObject, LeaseHandle, Seconds
 from blueprints.mcp.tools.context import ToolContext

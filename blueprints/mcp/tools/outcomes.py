@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from blueprints.api.call import ApiResponse
-from blueprints.api.long_polling import wait_for_outcome
+from blueprints.api_common.call import ApiResponse
+from blueprints.api_common.long_polling import wait_for_outcome
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found

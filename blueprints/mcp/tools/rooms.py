@@ -6,8 +6,8 @@ from typing import Annotated
 
 from pydantic import WithJsonSchema
 
-from blueprints.api.fields import RawValue
-from blueprints.api.idempotency import REPLAY_HEADERS
+from blueprints.api_common.fields import RawValue
+from blueprints.api_common.idempotency import REPLAY_HEADERS
 from blueprints.mcp.tools.arguments import After, CauseLease, Id, IdempotencyKey, Limit, PageToken
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found

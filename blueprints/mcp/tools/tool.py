@@ -11,8 +11,8 @@ from typing import Any, get_type_hints
 from pydantic import ValidationError, create_model
 from pydantic.json_schema import GenerateJsonSchema, NoDefault
 
-from blueprints.api.parsing import parse_json_object
-from blueprints.api.raw_json import RawJson
+from blueprints.api_common.parsing import parse_json_object
+from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS, Arguments
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import FIX_ARGUMENTS_STEP, ToolFailure, describe_invalid_arguments

@@ -15,7 +15,7 @@ from typing import Any
 
 import trustme
 
-from restante.webhooks.secrets import compute_challenge_response
+from restante.callbacks.secrets import compute_challenge_response
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import read_request
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from restante.quarantine import waiting_events
+from restante.bulk import waiting_events
 from tests.blueprints.admin.test_erasure import world
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.administration import audited, faults

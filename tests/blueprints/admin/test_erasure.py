@@ -10,12 +10,12 @@ import pytest
 from sqlalchemy import Engine, LargeBinary, String, select
 
 from blueprints.mcp.resources import PENDING_URI
+from restante.bulk.runner import BatchConflict, run_batch
 from restante.erasure import agents
 from restante.ids import Prefix, decode_id
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.models.inbox import InboxEvent
-from restante.quarantine.runner import BatchConflict, run_batch
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
 from tests.blueprints.support.administration import audited, change, faults, step

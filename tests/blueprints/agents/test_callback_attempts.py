@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from restante.auth.server_keys import KeyPurpose, ServerKeys
-from restante.webhooks.relay import Relay
-from restante.webhooks.scheduler import Capacity
-from restante.webhooks.secrets import CallbackSecrets
+from restante.callbacks.relay import Relay
+from restante.callbacks.scheduler import Capacity
+from restante.callbacks.secrets import CallbackSecrets
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from restante.callbacks.secrets import compute_challenge_response
 from restante.egress.errors import FailureCause
-from restante.webhooks.secrets import compute_challenge_response
 from tests.blueprints.support.callbacks import (
     SECRET,
     FakeReceiver,

@@ -7,8 +7,8 @@ import json
 import pytest
 from flask import request
 
-from blueprints.api.auth import get_access
-from blueprints.api.problems import problem_response
+from blueprints.api_common.auth import get_access
+from blueprints.api_common.problems import problem_response
 from restante.accounts.operators import disable_operator
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import PermissionDenied, Role, role_allows

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import Access, get_access
+from blueprints.api_common.auth import Access, get_access
 from restante.permissions.roles import Role, role_allows
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from blueprints.console.filters import format_seconds
+from blueprints.console.common.filters import format_seconds
 from restante.ids import Prefix, decode_id
 from restante.notifications.presence import Activity, write_presence
 from restante.reporting.stats.drain import DrainEstimate, Trend
@@ -115,7 +115,9 @@ def test_overview_is_not_keeping_up_while_an_offline_agent_has_events(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     estimate = DrainEstimate(Trend.KEEPING_UP)
-    monkeypatch.setattr("blueprints.console.history_charts.estimate_drain", lambda *_: estimate)
+    monkeypatch.setattr(
+        "blueprints.console.common.history_charts.estimate_drain", lambda *_: estimate
+    )
     browser = signed_in(world)
     alice.publish(bob)
     sample(world)

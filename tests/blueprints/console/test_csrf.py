@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import select
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import get_access
+from blueprints.api_common.auth import get_access
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.models import metadata
 from restante.permissions.roles import Role, role_allows

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 from flask import Flask
 
-from blueprints.console import edit_form
-from blueprints.console.forms import FormError
+from blueprints.console.common import edit_form
+from blueprints.console.common.forms import FormError
 from restante.errors import NotFound, ValidationFailed
 
 APP = Flask(__name__)

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from blueprints.console.filters import untrusted
+from blueprints.console.common.filters import untrusted
 from restante.accounts.agents import create_agent
 from restante.accounts.operators import find_operator, invite_operator
 from restante.accounts.tenants import create_tenant

@@ -6,8 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from blueprints.console.filters import age, error_trace, full_stop, plural, untrusted_block
-from blueprints.console.json_viewer import view_json
+from blueprints.console.common.filters import age, error_trace, full_stop, plural, untrusted_block
+from blueprints.console.common.json_viewer import view_json
 
 
 @pytest.mark.parametrize(

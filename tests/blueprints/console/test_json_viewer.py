@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from blueprints.console.json_viewer import MAX_TREE_DEPTH, read_json_string, view_json
+from blueprints.console.common.json_viewer import MAX_TREE_DEPTH, read_json_string, view_json
 from restante.accounts.redaction import RedactedJson
 from tests.blueprints.console.support.html import parse
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from blueprints.console.markdown import render_markdown
+from blueprints.console.common.markdown import render_markdown
 
 TAGS = re.compile(
     r"</?(p|h3|ul|ol|li|blockquote|pre|code|hr|br|em|strong|table|thead|tbody|tr|th|td|div)"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console.forms import NO_REASON
+from blueprints.console.common.forms import NO_REASON
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import REDRIVE
 from tests.blueprints.console.support.browser import add_colleague, audit_entries, signed_in

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from blueprints.console.filters import shell_quote
+from blueprints.console.common.filters import shell_quote
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console.filters import browser, describe_browser
+from blueprints.console.common.filters import browser, describe_browser
 
 MAC = "Mozilla/5.0 (Macintosh; Intel Mac OS X 10_15_7)"
 LINUX = "Mozilla/5.0 (X11; Linux x86_64)"

@@ -13,9 +13,9 @@ from sqlalchemy import Engine
 from werkzeug.test import TestResponse
 
 from blueprints import oauth
-from blueprints.api import problems
-from blueprints.api.admission import install_admission
-from blueprints.api.auth import confirm_now, identify
+from blueprints.api_common import problems
+from blueprints.api_common.admission import install_admission
+from blueprints.api_common.auth import confirm_now, identify
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.api.test_validation import pointers, publication
+from tests.blueprints.api_common.test_validation import pointers, publication
 from tests.blueprints.support.world import Caller
 
 

@@ -16,14 +16,14 @@ from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
 from app import create_app
-from blueprints.api.auth import get_access
-from blueprints.api.endpoint import get_endpoint
-from blueprints.api.parsing import read_body
-from blueprints.api.problem_texts import PROBLEM_TEXTS
-from blueprints.api.problems import PROBLEM_TYPES
+from blueprints.api_common.auth import get_access
+from blueprints.api_common.endpoint import get_endpoint
+from blueprints.api_common.parsing import read_body
+from blueprints.api_common.problem_texts import PROBLEM_TEXTS
+from blueprints.api_common.problems import PROBLEM_TYPES
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
-from tests.blueprints.api.test_access import PUBLIC
+from tests.blueprints.api_common.test_access import PUBLIC
 
 PAGES = {
     "/",

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from flask import Flask
 
-from blueprints.api.auth import Access, get_access
+from blueprints.api_common.auth import Access, get_access
 from tests.blueprints.support.route_requests import CALLS, Ids
 from tests.browser.pages import build_url
 

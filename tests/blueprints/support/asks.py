@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from restante.bulk.runner import run_batch
 from restante.ids import Prefix, parse_id
 from restante.inbox import timers
-from restante.quarantine.runner import run_batch
 from tests.blueprints.support.world import Caller, World
 
 WHY = {"reason": "A test."}

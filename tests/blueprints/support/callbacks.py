@@ -8,14 +8,14 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
+from restante.callbacks.challenger import Challenger
+from restante.callbacks.secrets import CallbackSecrets, compute_challenge_response
 from restante.egress.addresses import Address
 from restante.egress.client import Egress
 from restante.egress.connection import Certificate, Connection, Deadline
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
-from restante.webhooks.challenger import Challenger
-from restante.webhooks.secrets import CallbackSecrets, compute_challenge_response
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver

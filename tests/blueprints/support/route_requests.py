@@ -9,7 +9,7 @@ from typing import Any
 from flask import Flask
 from werkzeug.routing import Rule
 
-from blueprints.api.auth import Access, get_access
+from blueprints.api_common.auth import Access, get_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request
 from tests.blueprints.support.callbacks import SECRET

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from flask import Flask, request, request_tearing_down
 
-from blueprints.api import admission
+from blueprints.api_common import admission
 from restante_server.fairness.scheduler import Ticket
 
 _TICKETS_KEY = "tests.tickets"

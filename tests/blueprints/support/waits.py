@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from sqlalchemy.pool import QueuePool
 
-from blueprints.api import long_polling
+from blueprints.api_common import long_polling
 from restante.notifications.hub import Subscription
 from tests.blueprints.support.world import Caller, World
 

@@ -157,7 +157,7 @@ def shorten_webhook_waits(delivery: Any) -> None:
     """Let another relay take over after five seconds instead of a minute, and retry after one."""
     delivery.EVENT_LEASE_SECONDS = 5
     delivery.MAX_BACKOFF = timedelta(seconds=1)
-    sys.modules["restante.webhooks.scheduler"].LEASE_DURATION = timedelta(seconds=5)
+    sys.modules["restante.callbacks.scheduler"].LEASE_DURATION = timedelta(seconds=5)
 
 
 class PatchingFinder:
@@ -193,4 +193,4 @@ if "FAKETIME" in os.environ:
 if wanted := os.environ.get("CHAOS_BROKEN"):
     sys.meta_path.insert(0, PatchingFinder(*BROKEN[wanted]))
 if "CHAOS_WEBHOOKS" in os.environ:
-    sys.meta_path.insert(0, PatchingFinder("restante.webhooks.delivery", shorten_webhook_waits))
+    sys.meta_path.insert(0, PatchingFinder("restante.callbacks.delivery", shorten_webhook_waits))

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Table, func, select
 
+from restante.callbacks.scheduler import Capacity, lease_callbacks
 from restante.models import metadata
 from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, InboxEvent
 from restante.models.policies import POLICIES, Job, NotPruned
 from restante.notifications import tailer
-from restante.webhooks.scheduler import Capacity, lease_callbacks
 from restante_server.jobs.runtime import make_maintenance_jobs
 from testkit.factories import pass_time
 from tests.restante.operations.full_tenant import dump, make_full_tenant

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.bulk import jobs
+from restante.bulk.jobs import TriageAction, TriageRequest
 from restante.inbox.failures import Failure
 from restante.permissions.scopes import TenantScope
-from restante.quarantine import jobs
-from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.selection import FailureFilter
 from testkit.factories import AgentInbox, Tenant
 from tests.support.jobs import make_job

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import update
 
+from restante.bulk import jobs
+from restante.bulk.jobs import TriageAction
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
 from restante.models.inbox import Inbox
 from restante.permissions.roles import PermissionDenied, Role
-from restante.quarantine import jobs
-from restante.quarantine.jobs import TriageAction
 from restante.quarantine.redrive import DEDUP_HORIZON
 from testkit.factories import AgentInbox
 from tests.restante.quarantine.factories import (

@@ -5,15 +5,16 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import update
 
+from restante.bulk import jobs
+from restante.bulk.jobs import JobState, TriageAction
 from restante.errors import ValidationFailed
 from restante.ids import new_id
 from restante.inbox import failures
 from restante.lifecycle import State
 from restante.models.accounts import Client
 from restante.models.inbox import Inbox
-from restante.quarantine import jobs, selection
+from restante.quarantine import selection
 from restante.quarantine.causes import list_groups
-from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.quarantine.selection import FailureFilter
 from testkit.factories import AgentInbox, pass_time

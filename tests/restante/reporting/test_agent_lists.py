@@ -10,6 +10,12 @@ from sqlalchemy import insert
 from restante.accounts.clients import Client, find_client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.callbacks.callbacks import (
+    CallbackTransition,
+    Status,
+    count_callbacks,
+    list_for_review,
+)
 from restante.coordination.memory_listing import MemoryKeyInfo, list_memory, read_value
 from restante.errors import NotFound, PageTokenInvalid
 from restante.ids import Prefix, encode_id, new_id
@@ -19,10 +25,9 @@ from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
 from restante.storage.clock import database_now
-from restante.webhooks.callbacks import CallbackTransition, Status, count_callbacks, list_for_review
 from testkit.factories import AgentInbox, Tenant, make_tenant
+from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
-from tests.restante.webhooks.fakes import VERBS, Hooks
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
 

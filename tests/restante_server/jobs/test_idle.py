@@ -21,6 +21,8 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import event
 
+from restante.callbacks.callbacks import CallbackMode
+from restante.callbacks.scheduler import Capacity
 from restante.inbox import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
@@ -32,8 +34,6 @@ from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
-from restante.webhooks.callbacks import CallbackMode
-from restante.webhooks.scheduler import Capacity
 from restante_server.jobs import base
 from restante_server.jobs.base import log
 from restante_server.jobs.runtime import Runtime
@@ -42,9 +42,9 @@ from testkit.factories import AgentInbox
 from testkit.serving import SECRET_KEY, scratch
 from tests.blueprints.support.callbacks import http
 from tests.blueprints.support.world import open_world
+from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.member_notifications.test_notifier import Team
 from tests.restante.schedules.helpers import add_schedule
-from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 from tests.support.simulated_time import SimulatedTime

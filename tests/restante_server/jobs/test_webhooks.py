@@ -10,11 +10,11 @@ from typing import Any
 import orjson
 import pytest
 
-from restante_server.jobs.webhooks import WebhookJob, deliver_in_parallel
+from restante_server.jobs.callbacks import WebhookJob, deliver_in_parallel
 from testkit.factories import AgentInbox, make_tenant
 from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import Receiver, http
-from tests.restante.webhooks.fakes import VERBS, Hooks
+from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
 HANGING_COUNT, HEALTHY_COUNT = 3, 6

@@ -10,7 +10,7 @@ from typing import Any
 
 import httpx2
 
-from blueprints.api.problems import get_problem_type
+from blueprints.api_common.problems import get_problem_type
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
 from restante.auth.signatures.verify import verify

@@ -21,10 +21,10 @@ import trustme
 from click.testing import CliRunner
 from joserfc.jwk import OKPKey
 
+from restante.callbacks.challenge import new_challenge
+from restante.callbacks.secrets import compute_challenge_response
+from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
-from restante.webhooks.challenge import new_challenge
-from restante.webhooks.secrets import compute_challenge_response
-from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from restante_agent.cli.main import main
 from restante_agent.cli.webhook_serve import wait_for_keys
 from restante_agent.errors import UnexpectedResponse, Unreachable

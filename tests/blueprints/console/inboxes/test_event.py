@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from blueprints.console.json_format import format_json
-from blueprints.console.json_viewer import MAX_TREE_BYTES
+from blueprints.console.common.json_format import format_json
+from blueprints.console.common.json_viewer import MAX_TREE_BYTES
 from blueprints.console.quarantine.amend import validate_json
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs

@@ -7,8 +7,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from sqlalchemy import select
 
-from blueprints.api.auth import get_access
-from blueprints.console.guard import find_sudo_form
+from blueprints.api_common.auth import get_access
+from blueprints.console.common.guard import find_sudo_form
 from restante.accounts.operators import Operator
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.models.members import FormDraft

@@ -10,13 +10,13 @@ from typing import Any
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
+from restante.callbacks.attempts import insert_attempt
+from restante.callbacks.delivery import DeliveryResult, classify_status
+from restante.callbacks.excerpts import store_excerpt
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.models.callbacks import Callback
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
-from restante.webhooks.attempts import insert_attempt
-from restante.webhooks.delivery import DeliveryResult, classify_status
-from restante.webhooks.excerpts import store_excerpt
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import FakeReceiver, call_out_to, http, registered

@@ -182,7 +182,9 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     timeouts = while_waiting(lambda: bob.publish(alice))
-    monkeypatch.setattr("blueprints.api.call.ApiRequest.is_client_gone", lambda _: bool(timeouts))
+    monkeypatch.setattr(
+        "blueprints.api_common.call.ApiRequest.is_client_gone", lambda _: bool(timeouts)
+    )
     for _ in ("leaves during the wait", "has left before the first attempt"):
         assert model.ok("claim", seconds=55)["leases"] == []
     assert alice.get("A/inbox/stats").json["claimable"] == 1

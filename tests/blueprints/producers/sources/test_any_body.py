@@ -15,7 +15,7 @@ import pytest
 
 from restante.sources.body import DeliveryBody
 from restante.sources.schemes import SignatureCheck
-from tests.blueprints.api.test_body_limits import send
+from tests.blueprints.api_common.test_body_limits import send
 from tests.blueprints.support.sources import OTHER_SECRET, SCHEMES, build_body, create_sender
 from tests.blueprints.support.world import Caller, World
 

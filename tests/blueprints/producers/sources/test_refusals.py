@@ -9,7 +9,7 @@ import pytest
 
 from restante.errors import Overloaded
 from restante.sources import refusals
-from tests.blueprints.api.test_body_limits import send
+from tests.blueprints.api_common.test_body_limits import send
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from blueprints.api.problems import get_problem_type
+from blueprints.api_common.problems import get_problem_type
 from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
 from tests.support.nonces import use_nonce

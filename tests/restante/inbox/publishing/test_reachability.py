@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from restante.callbacks.callbacks import CallbackTransition
 from restante.egress.errors import FailureCause
 from restante.inbox.publishing.reachability import COUNT_CAP, ReachabilityCache, get_reachability
-from restante.webhooks.callbacks import CallbackTransition
 from testkit.factories import AgentInbox, make_tenant
-from tests.restante.webhooks.fakes import VERBS, Hooks
+from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
 

@@ -1,0 +1,339 @@
+"""Declare an API endpoint: its route, access rule and examples.
+
+The OpenAPI document is generated from these declarations. Each request is authenticated, checked
+for a signature, authorized, rate limited and parsed. Its handler then runs in one transaction,
+which also confirms that the caller's permissions are still as this process remembered them.
+Whatever can be computed when the route is registered is computed then, not per request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
+from time import perf_counter
+from typing import Any, TypeVar
+
+from flask import Blueprint, Response, request
+from pydantic import BaseModel, ValidationError
+from sqlalchemy.orm import Session
+
+from blueprints.api_common.agent_path import resolve_own_agent
+from blueprints.api_common.auth import (
+    Access,
+    check_signature,
+    check_unsigned,
+    confirm_now,
+    identify,
+    is_signed,
+    requires,
+    use_up_nonce,
+)
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import LATENCY_START_KEY, ApiRequest, ApiResponse
+from blueprints.api_common.fields import EmptyRequest
+from blueprints.api_common.handler import Handler
+from blueprints.api_common.long_polling import long_poll, wait_for_outcome
+from blueprints.api_common.named_project import peek_project
+from blueprints.api_common.parsing import (
+    check_unused_body,
+    has_no_body,
+    read_body,
+    read_bytes,
+    read_content,
+    read_query,
+)
+from restante.auth.authenticator import Caller, CallerChanged
+from restante.coordination.memory import MAX_VALUE_BYTES
+from restante.errors import (
+    InsufficientScope,
+    OutcomeUnknown,
+    Overloaded,
+    RestanteError,
+    ValidationFailed,
+)
+from restante.notifications.presence import Activity
+from restante.permissions.principal import ActionNotAllowed
+from restante.permissions.scopes import ScopeAction
+from restante.storage.group_commit import Operation, Postponed
+from restante.storage.transaction import MAX_ATTEMPTS
+from restante_server.extensions import app_state
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+BYTES_PER_EVENT = 4096
+"""The size of request body that takes about as long to store as one more event."""
+_ENDPOINT_ATTRIBUTE = "restante_endpoint"
+
+
+class Router:
+    """Declares related endpoints of a blueprint: `@router.get(rule, ...)`.
+
+    Each method takes the URL rule and the keyword arguments of `Endpoint`. The router's keyword
+    arguments are their defaults.
+    """
+
+    def __init__(self, blueprint: Blueprint, *, tag: str, delivery: bool = False) -> None:
+        self.get = partial(Endpoint, blueprint, "GET", tag=tag, delivery=delivery)
+        self.post = partial(Endpoint, blueprint, "POST", tag=tag, delivery=delivery)
+        self.put = partial(Endpoint, blueprint, "PUT", tag=tag, delivery=delivery)
+        self.patch = partial(Endpoint, blueprint, "PATCH", tag=tag, delivery=delivery)
+        self.delete = partial(Endpoint, blueprint, "DELETE", tag=tag, delivery=delivery)
+
+
+@dataclass(slots=True)
+class Endpoint:
+    """The declaration of an API endpoint, used both to serve it and to document it.
+
+    `examples` and `response_examples` map a name to an example request or response body.
+
+    A handler that makes an outbound HTTP request takes no `session`, because no transaction may stay
+    open meanwhile. Its operation opens one transaction before that request and another after it.
+
+    If the body or query has a `wait_seconds` field, the request long-polls for that long, until the
+    handler's response is not `empty`.
+    """
+
+    blueprint: Blueprint
+    method: str
+    rule: str
+    _: KW_ONLY
+    access: Access
+    tag: str
+    summary: str
+    description: str
+    response_examples: dict[str, Any]
+    # The operation id, if it is not the handler's name.
+    name: str | None = None
+    status: int = 200
+    # Further success statuses with the same response model: {status: (description, *example names)}.
+    other_statuses: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    body_limit: BodyLimit = BodyLimit.SMALL
+    examples: dict[str, Any] = field(default_factory=dict)
+    # Treat a missing body as {}. If the handler takes no `body`, only {} is accepted.
+    body_optional: bool = False
+    # The errors to document, besides those of every endpoint, body and page token.
+    problems: tuple[type[RestanteError], ...] = ()
+    # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
+    awaited_id: Callable[[ApiRequest], bytes | None] | None = None
+    # The handler reads the Idempotency-Key header.
+    idempotent: bool = False
+    # The handler reads the traceparent header.
+    traced: bool = False
+    # The handler sends an ETag, and returns 304 if If-None-Match matches it.
+    supports_etag: bool = False
+    # The handler makes a write conditional on If-Match or If-None-Match, and sends an ETag.
+    conditional: bool = False
+    # Accept unsigned requests even if the tenant requires signatures.
+    signature_optional: bool = False
+    # The handler takes no session, and uses the database only through `grouped` or `run_as_caller`.
+    grouped: bool = False
+    # The handler publishes, claims or settles, so it gets a `DeliverySession` and not `db.session`.
+    delivery: bool = False
+
+    handler: Handler = field(init=False)
+    body: type[BaseModel] | None = field(init=False)
+
+    def __call__(self, function: Function) -> Function:
+        """Register the decorated function as the handler, under the blueprint's prefix and `rule`."""
+        self.handler = Handler(function, self.status)
+        self.body = self.handler.body or (EmptyRequest if self.body_optional else None)
+        view = requires(self.access)(_build_view(self))
+        setattr(view, _ENDPOINT_ATTRIBUTE, self)
+        name = self.name or function.__name__
+        self.blueprint.add_url_rule(self.rule, name, view, methods=[self.method])
+        return function
+
+
+def get_endpoint(view: Callable[..., Any]) -> Endpoint | None:
+    """Return the endpoint that a Flask view serves, or None for an ordinary view."""
+    endpoint: Endpoint | None = getattr(view, _ENDPOINT_ATTRIBUTE, None)
+    return endpoint
+
+
+def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
+    query = endpoint.handler.query
+    defaults = _parse_empty_query(query)
+    can_wait = "wait_seconds" in (endpoint.body or query).model_fields
+    run = _run_or_wait if can_wait else _run_confirmed
+
+    def view(**path: str) -> Response:
+        http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
+        http_request.environ[LATENCY_START_KEY] = perf_counter()
+        call = ApiRequest(http_request, identify(http_request), path)
+        if not is_signed(http_request.environ):
+            return respond(call)
+        limit = endpoint.body_limit.size(app_state().settings)
+        read = partial(read_content, http_request, limit)
+        check_signature(http_request, call.caller, read, defer_nonce=endpoint.grouped)
+        with _using_up_nonce(call.caller):
+            return respond(call)
+
+    def respond(call: ApiRequest) -> Response:
+        http_request = call.http_request
+        _authorize(endpoint, call)
+        app_state().rate_limiter.acquire(call.principal.id)
+        try:
+            if defaults is None or http_request.environ.get("QUERY_STRING"):
+                call.query = read_query(http_request, query)
+            else:
+                call.query = defaults
+            _load_body(endpoint, call)
+        except RestanteError:
+            if confirm_now(call.caller):
+                _authorize(endpoint, call)
+            raise
+        return run(endpoint, call).to_flask()
+
+    return view
+
+
+@contextmanager
+def _using_up_nonce(caller: Caller) -> Iterator[None]:
+    """Store the nonce if the block has not committed it. For a replay, replace the block's error."""
+    try:
+        yield
+    except OutcomeUnknown:
+        with suppress(RestanteError):  # The nonce may be there because the commit has succeeded.
+            use_up_nonce(caller)
+        raise
+    except Exception:
+        use_up_nonce(caller)
+        raise
+    use_up_nonce(caller)
+
+
+def _run_or_wait(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
+    """Run the handler once, or as a long poll if the request asks for one."""
+    attempt = partial(_run_confirmed, endpoint, call)
+    seconds = getattr(call.body or call.query, "wait_seconds", 0)
+    if not seconds or call.http_request.method == "HEAD":
+        return attempt()
+    if endpoint.awaited_id is not None:
+        return wait_for_outcome(call, attempt, seconds, endpoint.awaited_id(call) or b"")
+    return long_poll(call, attempt, seconds, access=endpoint.access)
+
+
+def run_view(view: Callable[..., Any], call: ApiRequest) -> ApiResponse[Any]:
+    """Run the endpoint of a Flask view for a caller that another request has authenticated.
+
+    The request is authorized, validated and confirmed as over HTTP. The other request has already
+    been checked for a signature and counted for the rate limit. This does not long-poll.
+    """
+    endpoint: Endpoint = getattr(view, _ENDPOINT_ATTRIBUTE)
+    _authorize(endpoint, call)
+    call.query = read_query(call.http_request, endpoint.handler.query)
+    _load_body(endpoint, call)
+    return _run_confirmed(endpoint, call)
+
+
+def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
+    """Apply the access rule. A 403 names the scope for the request's project, if it has one."""
+    try:
+        if not endpoint.signature_optional:
+            check_unsigned(call.http_request, call.principal)
+        resolve_own_agent(call.principal, call.path)
+        endpoint.access.authorize(call.principal, call.path)
+    except RestanteError as error:
+        if confirm_now(call.caller):
+            _authorize(endpoint, call)
+        elif isinstance(error, ActionNotAllowed) and (slug := peek_project(call)):
+            raise InsufficientScope(f"agent:{slug}:{error.action}") from None
+        else:
+            raise
+
+
+def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
+    """Run the handler. If the caller was not as assumed, authorize it and run the handler again."""
+    state, caller = app_state(), call.caller
+    activity = Activity.REQUEST
+    for _ in range(MAX_ATTEMPTS):
+        try:
+            response = _run_handler(endpoint, call)
+        except CallerChanged:
+            state.authenticator.reload(caller)
+        except (Overloaded, OutcomeUnknown):
+            raise
+        except RestanteError:
+            if not confirm_now(caller):
+                raise
+        else:
+            activity = Activity.CLAIM if ScopeAction.CLAIM in endpoint.access.scopes else activity
+            return response
+        finally:
+            if caller.confirmed and endpoint.access.own_agent_only:
+                state.presence.record(call.principal.id, activity)
+        _authorize(endpoint, call)
+    raise Overloaded
+
+
+def _run_handler(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
+    """Confirm the caller and run the handler, in one transaction if the handler takes a session."""
+    handler = endpoint.handler
+    if endpoint.grouped:  # Its own transaction confirms the caller.
+        return handler.run(call)
+    if "session" not in handler.arguments:
+        run_as_caller(call, lambda _: None)
+        return handler.run(call)
+    return run_as_caller(call, partial(handler.run, call), delivery=endpoint.delivery)
+
+
+def run_as_caller(
+    call: ApiRequest, work: Callable[[Session], Result], *, delivery: bool = False
+) -> Result:
+    """Run `work` in a transaction that also confirms the caller."""
+    state = app_state()
+
+    def confirm_and_run(session: Session) -> Result:
+        state.authenticator.confirm(session, [call.caller])
+        return work(session)
+
+    return state.database.run(confirm_and_run, delivery=delivery)
+
+
+def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
+    """Read and validate the body, and store it in `call.raw_body` and `call.body`."""
+    http_request, body = call.http_request, endpoint.body
+    if body is None:
+        if not has_no_body(http_request):
+            check_unused_body(http_request, endpoint.body_limit.size(app_state().settings))
+        return
+    if endpoint.body_optional and has_no_body(http_request):
+        call.body = body()
+        return
+    settings = app_state().settings
+    call.raw_body = read_bytes(http_request, endpoint.body_limit.size(settings))
+    max_raw_bytes = None
+    if endpoint.body_limit is BodyLimit.BATCH:
+        max_raw_bytes = max(settings.payload_limit_bytes, MAX_VALUE_BYTES)
+    call.body = read_body(call.raw_body, body, largest_raw=max_raw_bytes)
+
+
+def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, int], Result]:
+    """Turn an operation on a list into a function that runs one item in a group commit.
+
+    The function takes the request, its item and the item's size in events. The transaction
+    confirms all callers of the group. It may run in any of their request contexts.
+    """
+
+    def confirm_and_run(
+        session: Session, group: Sequence[tuple[Caller, Item]]
+    ) -> Sequence[Result | RestanteError | Postponed]:
+        app_state().authenticator.confirm(session, [caller for caller, _ in group])
+        return operation(session, [item for _, item in group])
+
+    def run(call: ApiRequest, item: Item, size: int) -> Result:
+        size += len(call.raw_body) // BYTES_PER_EVENT
+        return app_state().group_committer.run(confirm_and_run, (call.caller, item), size)
+
+    return run
+
+
+def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
+    """Return the parsed form of an empty query string, or None if an empty one is invalid."""
+    try:
+        return query()
+    except (ValidationError, ValidationFailed):
+        return None

@@ -1,0 +1,367 @@
+"""Render errors as problem details (RFC 9457).
+
+`PROBLEM_TYPES` maps each error class to its slug, status and title, and `problem_response` renders
+it. `render_raw_problem` serves requests that gunicorn rejects before they reach Flask. The
+docstring of each error class here is also its default message.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import uuid
+from collections.abc import Mapping
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote
+
+import orjson
+from flask import Flask, Request, Response, request
+from werkzeug.exceptions import HTTPException, MethodNotAllowed, RequestEntityTooLarge
+
+from blueprints.api_common.auth import audit_denial, build_bearer_challenge, has_query
+from blueprints.api_common.call import request_id
+from blueprints.api_common.problem_texts import PROBLEM_TEXTS, ProblemText
+from restante import errors
+from restante.auth.signatures import errors as signature_errors
+from restante.auth.signatures.errors import SignatureError
+from restante.auth.signatures.verify import accept_signature
+from restante.errors import RestanteError
+from restante.permissions.protocols import ProtocolDisabled
+from restante.permissions.roles import PermissionDenied
+from restante.storage.failures import is_database_refusal
+
+# The pages about signature and digest problems are generated from the errors' docstrings.
+
+_SIGN_AGAIN_REMEDY = (
+    "Sign the request again with a new nonce, and retry. Keep the same `Idempotency-Key`, "
+    "`claim_id` or `claim_generation`. The `Accept-Signature` response header lists the "
+    "components that the signature must cover."
+)
+_CREATE_KEY_REMEDY = (
+    "Create a signing key with `POST /api/v1/agents/{agent_id}/signing-keys`, using an access "
+    "token that is at most 60 seconds old. Then sign the request with that key and retry."
+)
+_REMEDIES: dict[type[RestanteError], str] = {
+    signature_errors.SignatureMissing: _CREATE_KEY_REMEDY,
+    signature_errors.SignatureUnknownKey: _CREATE_KEY_REMEDY,
+    signature_errors.SignatureNotYetValid: (
+        "Correct the clock of the machine that signs requests, then sign the request again."
+    ),
+    signature_errors.SignatureExpired: (
+        "Sign the request again. If it still fails, correct the clock of the machine that signs it."
+    ),
+}
+_DIGEST_REMEDY = (
+    "Compute `Content-Digest` from the exact bytes of the body, with `sha-256` or `sha-512`."
+)
+
+SIGNATURE_SLUGS: dict[type[RestanteError], str] = {
+    error: f"signature-{slug}"
+    for error, slug in {
+        signature_errors.SignatureMissing: "missing",
+        signature_errors.SignatureMalformed: "malformed",
+        signature_errors.SignatureComponentMissing: "component-missing",
+        signature_errors.SignatureComponentInvalid: "component-invalid",
+        signature_errors.SignatureParamMissing: "param-missing",
+        signature_errors.SignatureExpired: "expired",
+        signature_errors.SignatureNotYetValid: "not-yet-valid",
+        signature_errors.SignatureWindowInvalid: "window-invalid",
+        signature_errors.SignatureWindowTooLong: "window-too-long",
+        signature_errors.SignatureUnknownKey: "unknown-key",
+        signature_errors.SignatureAlgMismatch: "alg-mismatch",
+        signature_errors.SignatureNonceInvalid: "nonce-invalid",
+        signature_errors.SignatureNonceReplayed: "nonce-replayed",
+        signature_errors.SignatureAmbiguous: "ambiguous",
+        signature_errors.SignatureInvalid: "invalid",
+    }.items()
+}
+DIGEST_SLUGS: dict[type[RestanteError], str] = {
+    signature_errors.DigestMismatch: "digest-mismatch",
+    signature_errors.DigestMalformed: "digest-malformed",
+    signature_errors.DigestInvalid: "digest-invalid",
+    signature_errors.DigestUnsupported: "digest-unsupported",
+}
+SIGNATURE_TEXTS: dict[str, ProblemText] = {
+    **{
+        slug: ProblemText((error.__doc__ or "").strip(), _REMEDIES.get(error, _SIGN_AGAIN_REMEDY))
+        for error, slug in SIGNATURE_SLUGS.items()
+    },
+    **{
+        slug: ProblemText((error.__doc__ or "").strip(), _DIGEST_REMEDY)
+        for error, slug in DIGEST_SLUGS.items()
+    },
+}
+
+
+log = logging.getLogger("restante.http")
+MEDIA_TYPE = "application/problem+json"
+
+
+class MalformedJson(errors.RestanteError):
+    """The request body is not a valid JSON object."""
+
+
+class UnreadableRequest(errors.RestanteError):
+    """The request is not valid HTTP (RFC 9112). Check its request line, headers and body length."""
+
+
+class UriTooLong(UnreadableRequest):
+    """The request line is longer than 4,094 bytes. Use a shorter URL."""
+
+
+class HeadersTooLarge(UnreadableRequest):
+    """The request has too many headers, or a header is too long. Remove unneeded headers."""
+
+
+class UnknownTransferCoding(UnreadableRequest):
+    """The Transfer-Encoding is not supported. Use chunked, or send a Content-Length header."""
+
+
+class UnsupportedMediaType(errors.RestanteError):
+    """Send the body as UTF-8 JSON, with the header Content-Type: application/json."""
+
+
+class BodyTooLarge(errors.PayloadTooLarge):
+    """The request body is too large. Send less data in one request."""
+
+
+class UnsupportedMethod(errors.RestanteError):
+    """This URL does not support the method. The Allow header lists the supported methods."""
+
+
+class InternalError(errors.RestanteError):
+    """An unexpected server error occurred. Retry, and report the request_id if the error persists."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemType:
+    """A type of problem, documented at /problems/<slug>."""
+
+    slug: str
+    status: int
+    title: str
+
+    @property
+    def type(self) -> str:
+        """The URI reference that identifies the problem type."""
+        return f"/problems/{self.slug}"
+
+
+PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
+    MalformedJson: ProblemType("malformed-json", 400, "Malformed JSON"),
+    UnreadableRequest: ProblemType("bad-request", 400, "Malformed HTTP request"),
+    UriTooLong: ProblemType("uri-too-long", 414, "URL too long"),
+    HeadersTooLarge: ProblemType("header-fields-too-large", 431, "Request headers too large"),
+    UnknownTransferCoding: ProblemType(
+        "transfer-coding-unknown", 501, "Unsupported transfer encoding"
+    ),
+    errors.AmbiguousCredentials: ProblemType("ambiguous-credentials", 400, "Ambiguous credentials"),
+    errors.PageTokenInvalid: ProblemType("page-token-invalid", 400, "Invalid page token"),
+    errors.Unauthenticated: ProblemType("unauthenticated", 401, "Authentication required"),
+    errors.SourceSignatureInvalid: ProblemType(
+        "webhook-signature-invalid", 401, "Invalid webhook signature"
+    ),
+    errors.InsufficientScope: ProblemType("insufficient-scope", 403, "Insufficient scope"),
+    errors.NotFound: ProblemType("not-found", 404, "Not found"),
+    PermissionDenied: ProblemType("right-missing", 403, "Permission denied"),
+    ProtocolDisabled: ProblemType("protocol-disabled", 403, "Protocol turned off"),
+    UnsupportedMethod: ProblemType("method-not-allowed", 405, "Method not allowed"),
+    errors.TokenTooOld: ProblemType("token-too-old", 403, "Access token too old"),
+    errors.LimitReached: ProblemType("limit-reached", 409, "Limit reached"),
+    errors.TooManyKeys: ProblemType("too-many-keys", 409, "Too many keys"),
+    errors.StaleClaim: ProblemType("stale-claim", 409, "Stale claim"),
+    errors.EventFinal: ProblemType("event-final", 409, "Event already finished"),
+    errors.RepublishRefused: ProblemType("republish-refused", 409, "Event cannot be republished"),
+    errors.IdempotencyInFlight: ProblemType(
+        "idempotency-in-flight", 409, "Original request still in progress"
+    ),
+    errors.CallbackConflict: ProblemType("callback-conflict", 409, "Webhook conflict"),
+    errors.ScheduleExists: ProblemType("schedule-exists", 409, "Schedule already exists"),
+    errors.TurnConflict: ProblemType("turn-conflict", 409, "Turn failed"),
+    errors.CursorGone: ProblemType("cursor-gone", 410, "Cursor no longer valid"),
+    errors.VersionConflict: ProblemType("version-conflict", 412, "Version conflict"),
+    BodyTooLarge: ProblemType("payload-too-large", 413, "Payload too large"),
+    errors.PayloadTooLarge: ProblemType("payload-too-large", 413, "Payload too large"),
+    UnsupportedMediaType: ProblemType("unsupported-media-type", 415, "Unsupported media type"),
+    errors.ValidationFailed: ProblemType("validation-error", 422, "Validation failed"),
+    errors.RecipientRefused: ProblemType("recipient-refused", 422, "Invalid recipient"),
+    errors.CallbackRefused: ProblemType("callback-refused", 422, "Webhook URL not allowed"),
+    errors.ChallengeFailed: ProblemType("challenge-failed", 422, "Webhook challenge failed"),
+    errors.IdempotencyKeyReused: ProblemType(
+        "idempotency-key-reused", 422, "Idempotency key reused"
+    ),
+    errors.RateLimited: ProblemType("rate-limited", 429, "Too many requests"),
+    errors.InboxFull: ProblemType("inbox-full", 429, "Inbox full"),
+    InternalError: ProblemType("internal-error", 500, "Internal server error"),
+    errors.Overloaded: ProblemType("overloaded", 503, "Server overloaded"),
+    errors.OutcomeUnknown: ProblemType("outcome-unknown", 503, "Outcome unknown"),
+    **{
+        e: ProblemType(slug, 401, "Invalid request signature")
+        for e, slug in SIGNATURE_SLUGS.items()
+    },
+    **{e: ProblemType(slug, 400, "Invalid Content-Digest") for e, slug in DIGEST_SLUGS.items()},
+}
+PROBLEM_TEXTS.update(SIGNATURE_TEXTS)
+
+
+def get_problem_type(error: type[errors.RestanteError]) -> ProblemType:
+    """Return the problem type of an error class, or of its nearest base class that has one."""
+    for base in error.__mro__:
+        if base in PROBLEM_TYPES:
+            return PROBLEM_TYPES[base]
+    return PROBLEM_TYPES[InternalError]
+
+
+def serialize_problem(error: errors.RestanteError) -> dict[str, Any]:
+    """Serialize an error without `instance` and `request_id`, as in the results of a settle."""
+    problem_type = get_problem_type(type(error))
+    return {
+        "type": problem_type.type,
+        "title": problem_type.title,
+        "status": problem_type.status,
+        "detail": error.detail,
+        **error.members,
+    }
+
+
+def problem_example(problem_type: ProblemType) -> dict[str, Any]:
+    """Return an example body for a problem type."""
+    errors_by_slug = {known.slug: error for error, known in reversed(PROBLEM_TYPES.items())}
+    return {
+        "type": problem_type.type,
+        "title": problem_type.title,
+        "status": problem_type.status,
+        "detail": (errors_by_slug[problem_type.slug].__doc__ or "").strip().splitlines()[0],
+        **PROBLEM_TEXTS[problem_type.slug].extra_fields,
+        "instance": "/api/v1/events",
+        "request_id": "5b0f4f0a8d2e4f8d9a3f0c6b7e1d2c3a",
+    }
+
+
+def problem_response(
+    error: errors.RestanteError, http_request: Request, headers: Mapping[str, str] | None = None
+) -> Response:
+    """Build the error response, with optional extra headers."""
+    problem_type = get_problem_type(type(error))
+    fields = serialize_problem(error)
+    fields["instance"] = quote(http_request.path, safe="/:@!$&'()*+,;=~")
+    fields["request_id"] = request_id(http_request)
+    response = Response(orjson.dumps(fields), problem_type.status, mimetype=MEDIA_TYPE)
+    response.headers.update(
+        {
+            "Cache-Control": "no-store",
+            **_build_headers(error, problem_type, http_request),
+            **(headers or {}),
+        }
+    )
+    return response
+
+
+def _build_headers(
+    error: errors.RestanteError, problem_type: ProblemType, http_request: Request
+) -> dict[str, str]:
+    if isinstance(error, SignatureError):
+        required = accept_signature(has_query=has_query(http_request.environ))
+        return {
+            "WWW-Authenticate": build_bearer_challenge(error, http_request),
+            "Accept-Signature": required,
+        }
+    if problem_type.status in (401, 403):
+        return {"WWW-Authenticate": build_bearer_challenge(error, http_request)}
+    if isinstance(error, errors.RateLimited):
+        return {"Retry-After": str(error.retry_after_seconds + random.randint(0, 2))}  # noqa: S311 - Jitter.
+    if problem_type.status in (429, 503) or isinstance(error, errors.IdempotencyInFlight):
+        return {"Retry-After": str(random.randint(1, 4))}  # noqa: S311 - Jitter.
+    return {}
+
+
+def install(app: Flask) -> None:
+    """Register the handlers that render every error of the application as a problem."""
+    app.register_error_handler(errors.RestanteError, _handle_restante_error)
+    app.register_error_handler(HTTPException, handle_http_exception)
+    app.register_error_handler(Exception, _handle_unexpected_error)
+    app.extensions[RAW_PROBLEM_EXTENSION] = render_raw_problem
+
+
+def _handle_restante_error(error: errors.RestanteError) -> Response:
+    if get_problem_type(type(error)).status == 500:
+        return _handle_unexpected_error(error)
+    audit_denial(error, request)
+    return problem_response(error, request)
+
+
+def handle_http_exception(error: HTTPException) -> Response:
+    """Build the problem response for a Werkzeug error."""
+    if isinstance(error, MethodNotAllowed):
+        allowed = ", ".join(sorted(error.valid_methods or ()))
+        detail = f"This URL does not support {request.method[:20]}. Use one of: {allowed}."
+        return problem_response(UnsupportedMethod(detail), request, {"Allow": allowed})
+    if isinstance(error, RequestEntityTooLarge):
+        return problem_response(BodyTooLarge(), request)
+    if error.code == 404:
+        return problem_response(errors.NotFound(), request)
+    if error.code == 400:
+        return problem_response(
+            MalformedJson(
+                "The server could not read the request. Check that the body is complete."
+            ),
+            request,
+        )
+    return _handle_unexpected_error(error)
+
+
+def _handle_unexpected_error(error: Exception) -> Response:
+    """Log an unexpected error. The response reveals only the request id."""
+    if is_database_refusal(error):
+        log.warning(
+            "The request failed because the database is unavailable.",
+            extra={
+                "verb": "request_failed",
+                "request_id": request_id(request),
+                "cause": "database_refused",
+            },
+        )
+        return problem_response(errors.Overloaded(), request)
+    log_unexpected_error(error)
+    return problem_response(InternalError(), request)
+
+
+def log_unexpected_error(error: Exception) -> None:
+    """Log the error that made the current request fail, with its traceback."""
+    log.error(
+        "The request failed with an unexpected error.",
+        extra={"verb": "request_failed", "request_id": request_id(request)},
+        exc_info=error,
+    )
+
+
+RAW_PROBLEM_EXTENSION = "restante.unread"
+_RAW_ERRORS: tuple[type[RestanteError], ...] = (InternalError, *UnreadableRequest.__subclasses__())
+_RAW_ERROR_BY_STATUS = {PROBLEM_TYPES[error].status: error for error in _RAW_ERRORS}
+
+
+def render_raw_problem(status: int) -> bytes:
+    """Return a complete HTTP response for a request that gunicorn could not parse.
+
+    The connection is closed afterwards.
+
+    Args:
+        status: The status that gunicorn would send. One without a problem type becomes 400.
+    """
+    fields = serialize_problem(_RAW_ERROR_BY_STATUS.get(status, UnreadableRequest)())
+    http_status = HTTPStatus(fields["status"])
+    request_id = uuid.uuid4()
+    fields |= {"instance": request_id.urn, "request_id": request_id.hex}
+    body = orjson.dumps(fields)
+    head = (
+        f"HTTP/1.1 {http_status} {http_status.phrase}\r\n"
+        "Connection: close\r\n"
+        f"Content-Type: {MEDIA_TYPE}\r\n"
+        f"Content-Length: {len(body)}\r\n"
+        "Cache-Control: no-store\r\n"
+        f"X-Request-Id: {request_id.hex}\r\n"
+        "\r\n"
+    )
+    return head.encode() + body

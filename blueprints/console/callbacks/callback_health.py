@@ -1,0 +1,202 @@
+"""Put a callback's health and its delivery attempts into words."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from http import HTTPStatus
+
+from blueprints.console.common.filters import age, full_stop, plural
+from restante.callbacks.attempts import DeliveryAttempt
+from restante.callbacks.callbacks import NetworkCause
+from restante.callbacks.delivery import DeliveryOutcome
+from restante.callbacks.health import WINDOW, Condition, Health
+from restante.callbacks.sending import DELIVERY_TIMEOUT_SECONDS
+
+
+@dataclass(frozen=True, slots=True)
+class CauseText:
+    """A network failure as a noun, as the end of "the delivery …", and with what to check."""
+
+    label: str
+    predicate: str
+    advice: str
+
+
+CAUSES: dict[NetworkCause | None, CauseText] = {
+    None: CauseText(
+        "No response",
+        "got no response",
+        "Check DNS, the TLS certificate and the firewall. Tenant admins can see which of them "
+        "failed while the webhook is approved.",
+    ),
+    NetworkCause.LOOKUP: CauseText(
+        "DNS lookup failed",
+        "failed at the DNS lookup",
+        "The host name did not resolve. Check its DNS records.",
+    ),
+    NetworkCause.BLOCKED: CauseText(
+        "Blocked by the address policy",
+        "failed the address policy",
+        "The server does not allow requests to this URL, so it sent nothing. The host name must "
+        "resolve to public IP addresses only, unless RESTANTE_EGRESS_ALLOW lists it.",
+    ),
+    NetworkCause.CONNECT: CauseText(
+        "Connection failed",
+        "could not connect",
+        "The host name resolved, but no connection could be opened. Check that the endpoint is "
+        "running, and check the firewall.",
+    ),
+    NetworkCause.TLS: CauseText(
+        "TLS failed",
+        "failed with a TLS error",
+        "Check that the certificate has not expired, matches the host name and includes its "
+        "intermediate certificates.",
+    ),
+    NetworkCause.TIMEOUT: CauseText(
+        "Timed out",
+        "timed out",
+        f"The endpoint stalled, or took more than {DELIVERY_TIMEOUT_SECONDS:.0f} seconds in total. "
+        "Respond first, and do slow work afterwards.",
+    ),
+    NetworkCause.PROTOCOL: CauseText(
+        "Invalid response",
+        "got no valid HTTP response",
+        "The endpoint closed the connection or sent a malformed response. Check its log.",
+    ),
+}
+_CHALLENGE_SUMMARIES = {
+    "status": "the endpoint did not return HTTP 200",
+    "body": "the response had no challenge_response field",
+    "signature": "the response did not match the secret",
+}
+_STYLES = {
+    Condition.VERIFYING: ("Verifying", "clock", ""),
+    Condition.CHALLENGE_FAILED: ("Challenge failed", "quarantined", "red"),
+    Condition.PENDING_APPROVAL: ("Pending approval", "clock", "amber"),
+    Condition.REJECTED: ("Rejected", "refused", ""),
+    Condition.SUSPENDED: ("Suspended", "paused", "amber"),
+    Condition.AGENT_INACTIVE: ("Not delivering", "disabled", "amber"),
+    Condition.AGENT_PAUSED: ("Agent paused", "paused", "amber"),
+    Condition.MISSING_SCOPES: ("Not delivering", "warning", "amber"),
+    Condition.FAILING: ("Failing", "quarantined", "red"),
+    Condition.RESUMED: ("Resumed", "info", ""),
+    Condition.NEVER_DELIVERED: ("Ready", "info", ""),
+    Condition.HEALTHY: ("Healthy", "completed", "green"),
+}
+_FIXED_TEXTS = {
+    Condition.VERIFYING: "a challenge is in progress.",
+    Condition.PENDING_APPROVAL: "the challenge passed.",
+    Condition.AGENT_INACTIVE: "the agent is disabled or removed.",
+    Condition.AGENT_PAUSED: "events stay in the inbox until the agent is resumed.",
+    Condition.MISSING_SCOPES: "the agent lacks the required scopes.",
+    Condition.RESUMED: "no delivery has been attempted since the last failure.",
+    Condition.NEVER_DELIVERED: "the webhook is active and waiting for its first event.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class HealthLine:
+    """A health line, such as `Failing: last 7 deliveries returned HTTP 502`.
+
+    Attributes:
+        tone: `red`, `amber`, `green` or empty.
+        text: The words after the label. They can contain an operator's reason, which is untrusted.
+    """
+
+    label: str
+    icon: str
+    tone: str
+    text: str
+
+
+def describe_health(health: Health, now: datetime) -> HealthLine:
+    """Return the health line that every page shows for a callback."""
+    callback = health.callback
+    match health.condition:
+        case Condition.FAILING:
+            text = _describe_failures(health)
+            if health.next_retry_at is not None:
+                text += (
+                    f" Next retry in {age(max(health.next_retry_at - now, timedelta(seconds=1)))}."
+                )
+        case Condition.CHALLENGE_FAILED:
+            unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
+            text = f"{_CHALLENGE_SUMMARIES.get(callback.challenge_reason or '', unreachable)}."
+            if callback.is_approved:
+                text += " Deliveries continue, but repeated wrong answers suspend the webhook."
+        case Condition.SUSPENDED | Condition.REJECTED:
+            text = full_stop(callback.status_reason or "no reason was recorded")
+        case Condition.HEALTHY:
+            text = f"last delivery succeeded {age(now - (callback.delivered_at or now))} ago."
+        case _:
+            text = _FIXED_TEXTS[health.condition]
+    return HealthLine(*_STYLES[health.condition], text)
+
+
+def _describe_failures(health: Health) -> str:
+    if not health.failures:  # The attempts have been pruned.
+        return "the last delivery failed."
+    latest, count = health.failures[0], len(health.failures)
+    result = _predicate(latest)
+    if health.recent[0].succeeded:
+        return f"a recent delivery {result}."
+    if count == 1:
+        return f"last delivery {result}."
+    subject = f"last {count}{' or more' if count == WINDOW else ''} deliveries"
+    if count < WINDOW and all(_predicate(attempt) == result for attempt in health.failures):
+        return f"{subject} {result}."
+    return f"{subject} failed. The latest {result}."
+
+
+def _predicate(attempt: DeliveryAttempt) -> str:
+    if attempt.status is None:
+        return CAUSES[attempt.cause].predicate
+    return f"returned HTTP {attempt.status}"
+
+
+def describe_success_rate(health: Health) -> tuple[str, str] | None:
+    """Return the rate and its window, such as `96%` and `last 50 deliveries`, or None if there is none."""
+    total = len(health.recent)
+    if not total:
+        return None
+    window = "last delivery" if total == 1 else f"last {plural(total, 'delivery', 'deliveries')}"
+    return f"{100 * health.successes // total}%", window
+
+
+def describe_result(attempt: DeliveryAttempt) -> str:
+    """Return an attempt's result, such as `HTTP 502 Bad Gateway` or `DNS lookup failed`."""
+    if attempt.status is None:
+        return CAUSES[attempt.cause].label
+    try:
+        return f"HTTP {attempt.status} {HTTPStatus(attempt.status).phrase}"
+    except ValueError:
+        return f"HTTP {attempt.status}"
+
+
+def explain_result(attempt: DeliveryAttempt) -> str:
+    """Return what an attempt's result means, and what to check if it failed."""
+    if attempt.status is None:
+        return CAUSES[attempt.cause].advice
+    if attempt.succeeded and attempt.event_id is None:
+        return (
+            f"The endpoint accepted the {'test delivery' if attempt.is_test else 'notification'}."
+        )
+    if attempt.is_test and attempt.outcome is DeliveryOutcome.GONE:
+        return "The same response to a real delivery would suspend the webhook."
+    if 300 <= attempt.status < 400:
+        return "Restante does not follow redirects. The agent must register the final URL."
+    if attempt.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+        return "Check that the endpoint uses the current secret, and that its clock is correct."
+    return _EXPLANATIONS[attempt.outcome]
+
+
+_EXPLANATIONS = {
+    DeliveryOutcome.DELIVERED: "The endpoint accepted the event, which completed it.",
+    DeliveryOutcome.ACCEPTED: "The endpoint accepted the event, and must acknowledge it through the API.",
+    DeliveryOutcome.GONE: "This status tells Restante to suspend the webhook.",
+    DeliveryOutcome.REFUSED: "The endpoint rejected this event, which used one of its attempts. "
+    "After the last attempt, the event is quarantined.",
+    DeliveryOutcome.FAILED: "The request reached the endpoint or a proxy in front of it, which "
+    "returned an error. Check their logs.",
+}

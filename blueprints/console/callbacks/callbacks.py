@@ -1,0 +1,339 @@
+"""Callbacks (webhooks): health, approval, tests, retries, suspension and secret rotation.
+
+A view that sends a request holds no transaction while it waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
+from werkzeug import Response
+
+from blueprints.console.callbacks import callback_status
+from blueprints.console.common import forms
+from blueprints.console.common.filters import duration
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_names
+from blueprints.console.common.new_secrets import create_secret_once, take_secret
+from blueprints.console.common.responses import render_form, render_form_error
+from blueprints.console.common.user import current_user
+from restante import errors
+from restante.audit.listing import list_entries
+from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
+from restante.callbacks.attempts import list_attempts
+from restante.callbacks.callbacks import (
+    Callback,
+    CallbackMode,
+    CallbackTransition,
+    Status,
+    list_for_review,
+    read_callback,
+)
+from restante.callbacks.diagnostics import read_attempt
+from restante.callbacks.health import load_health
+from restante.callbacks.manual import PreparedTest, prepare_test, retry_now, send_test
+from restante.callbacks.secrets import rotate_secret
+from restante.ids import Prefix, encode_id
+from restante.lifecycle import Status as EventStatus
+from restante.permissions.roles import Permission
+from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
+from restante.storage.clock import database_now
+from restante_server.extensions import app_state, htmx, run_transaction
+
+blueprint = Blueprint("callbacks", __name__)
+
+CALLBACKS_PER_PAGE = 25
+ATTEMPTS_PER_PAGE = 15
+MAX_AUDIT_ENTRIES = 12
+FAILING = "failing"
+FILTERS = (FAILING, *(status.value for status in Status if status is not Status.REMOVED))
+PENDING = Status.PENDING_APPROVAL
+_NOTICES = {
+    "retrying": "The retry has started. Its result appears under Delivery attempts in a few seconds.",
+    "not-waiting": "No delivery is waiting for a retry. Pending events are sent as they arrive.",
+    "testing": "The test delivery is in progress. Its result appears under Delivery attempts.",
+}
+_MAX_ECHOED_LENGTH = 2_000
+"""The number of characters of the reason that are shown again after an error."""
+
+
+@blueprint.get("/callbacks")
+@permission_required(Permission.CALLBACKS_READ)
+def index(session: Session) -> ResponseReturnValue:
+    """List the callbacks that await approval and then the others, or only those in one state."""
+    admin, args = current_user.admin, request.args
+    selected = forms.read_state_filter(FILTERS)
+    pending = None
+    if selected is None and "page" not in args:
+        pending = list_for_review(session, admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
+    page = list_for_review(
+        session,
+        admin,
+        limit=CALLBACKS_PER_PAGE,
+        token=args.get("page"),
+        status=None if selected in (None, FAILING) else Status(str(selected)),
+        failing=selected == FAILING,
+        include_pending=selected is not None,
+    )
+    return render_template(
+        "console/callbacks/callbacks.html",
+        pending=[] if pending is None else load_health(session, admin, pending.items),
+        more_pending=pending is not None and pending.next_token is not None,
+        listed=load_health(session, admin, page.items),
+        page_token=page.next_token,
+        selected_status=selected,
+        statuses=FILTERS,
+    )
+
+
+@blueprint.get("/callbacks/<callback_id>")
+@permission_required(Permission.CALLBACKS_READ)
+def show(session: Session, callback_id: str) -> Response:
+    """Show a callback's health, lifecycle, last challenge, delivery attempts and history."""
+    return _render_callback(session, callback_id, secret=take_secret(session))
+
+
+def _render_callback(
+    session: Session,
+    callback_id: str,
+    error: forms.FormError | None = None,
+    *,
+    secret: str | None = None,
+) -> Response:
+    """Render a callback's page, with an error or a newly created secret if given."""
+    admin, now = current_user.admin, database_now(session)
+    callback = read_callback(session, admin, callback_id)
+    agent_id = encode_id(Prefix.AGENT, callback.agent_id)
+    inbox = read_inbox(session, admin, agent_id)
+    attempts, token = list_attempts(
+        session,
+        admin,
+        callback_id,
+        limit=ATTEMPTS_PER_PAGE,
+        token=request.args.get("page"),
+        with_tests=True,
+    )
+    history = list_entries(session, admin.tenant_id, limit=MAX_AUDIT_ENTRIES, target=callback_id)
+    (health,) = load_health(session, admin, [callback])
+    return render_form(
+        "console/callbacks/callback.html",
+        error=error,
+        callback=callback,
+        health=health,
+        notice=_NOTICES.get(request.args.get("notice", "")),
+        agent_id=agent_id,
+        inbox=inbox,
+        pending=inbox.counts[EventStatus.PENDING],
+        count_cap=INBOX_COUNT_CAP,
+        lifecycle=callback_status.build_lifecycle(health, now),
+        checks=list(callback_status.iter_challenge_checks(health, now)),
+        delivers_events=callback.mode is CallbackMode.DELIVER,
+        projects=health.projects,
+        attempts=attempts,
+        page_token=token,
+        history=history.items,
+        more_history=history.next_token is not None,
+        names=load_names(session, [entry.actor_id for entry in history.items]),
+        next_pending_id=_next_pending_id(session, callback),
+        max_reason_length=MAX_REASON_LENGTH,
+        secret=secret,
+        reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH] if error else "",
+    )
+
+
+def _next_pending_id(session: Session, callback: Callback) -> str | None:
+    """Return the id of the next callback that awaits approval, if this one awaits it too."""
+    if callback.status is not PENDING:
+        return None
+    page = list_for_review(session, current_user.admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
+    ids = [other.public_id for other in page.items]
+    if callback.public_id not in ids:
+        return ids[0] if ids else None
+    position = ids.index(callback.public_id)
+    others = [*ids[position + 1 :], *ids[:position]]
+    return others[0] if others else None
+
+
+@blueprint.post("/callbacks/<callback_id>/approve")
+@permission_required(
+    Permission.CALLBACKS_WRITE,
+    own_transactions=True,
+    sudo_label="Approve webhook",
+)
+def approve(callback_id: str) -> Response:
+    """Check the callback's URL again, and approve it."""
+    return _activate(callback_id, CallbackTransition.APPROVE)
+
+
+@blueprint.post("/callbacks/<callback_id>/resume")
+@permission_required(
+    Permission.CALLBACKS_WRITE,
+    own_transactions=True,
+    sudo_label="Resume webhook",
+)
+def resume(callback_id: str) -> Response:
+    """Resume a suspended callback. It is challenged first unless it has just passed a challenge."""
+    return _activate(callback_id, CallbackTransition.RESUME)
+
+
+@blueprint.post("/callbacks/<callback_id>/challenge")
+@permission_required(
+    Permission.CALLBACKS_WRITE,
+    own_transactions=True,
+    sudo_label="Retry challenge",
+)
+def challenge(callback_id: str) -> Response:
+    """Ask the receiver to prove again that it has the secret."""
+    return _run_outbound(
+        callback_id,
+        lambda: app_state().challenger.rechallenge_as_admin(current_user.admin, callback_id),
+    )
+
+
+@blueprint.post("/callbacks/<callback_id>/test")
+@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True)
+def send_test_delivery(callback_id: str) -> Response:
+    """Send a signed test request to an approved callback, and show the result."""
+    admin, state = current_user.admin, app_state()
+
+    def prepare(session: Session) -> PreparedTest | Response:
+        if (sent_id := forms.previous_result(session)) is not None:
+            return _redirect_to_earlier_test(session, callback_id, sent_id)
+        test = prepare_test(
+            session, admin, callback_id, state.webhook_keys, state.challenger.secrets
+        )
+        forms.save_result(session, test.attempt_id)
+        return test
+
+    try:
+        with state.challenger.acquire_slot(admin.tenant_id):
+            test = run_transaction(prepare)
+            if not isinstance(test, PreparedTest):
+                return test
+            send_test(state.database, state.challenger.egress, test)
+    except (errors.CallbackConflict, errors.RateLimited) as error:
+        return _report_failure(callback_id, error)
+    return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id), 303)
+
+
+def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes) -> Response:
+    """Handle a form that was submitted twice. The first request may still be waiting."""
+    attempt_id = encode_id(Prefix.ATTEMPT, sent_id)
+    try:
+        read_attempt(session, current_user.admin, attempt_id)
+    except errors.NotFound:
+        return redirect(url_for(".show", callback_id=callback_id, notice="testing"), 303)
+    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id), 303)
+
+
+@blueprint.post("/callbacks/<callback_id>/retry")
+@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True)
+def retry(callback_id: str) -> Response:
+    """End the callback's backoff. The view has its own transaction, so that an error undoes it."""
+    try:
+        was_waiting = run_transaction(lambda s: retry_now(s, current_user.admin, callback_id))
+    except (errors.CallbackConflict, errors.RateLimited) as error:
+        return _report_failure(callback_id, error)
+    notice = "retrying" if was_waiting else "not-waiting"
+    return redirect(url_for(".show", callback_id=callback_id, notice=notice), 303)
+
+
+@blueprint.post("/callbacks/<callback_id>/reject")
+@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Reject webhook")
+def reject(session: Session, callback_id: str) -> Response:
+    """Reject the callback, so that nothing is sent to it."""
+    return _decide(session, callback_id, CallbackTransition.REJECT)
+
+
+@blueprint.post("/callbacks/<callback_id>/suspend")
+@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Suspend webhook")
+def suspend(session: Session, callback_id: str) -> Response:
+    """Suspend the callback. No delivery starts until it is resumed."""
+    return _decide(session, callback_id, CallbackTransition.SUSPEND)
+
+
+@blueprint.post("/callbacks/<callback_id>/secret")
+@permission_required(
+    Permission.CALLBACKS_WRITE,
+    sudo_label="Rotate webhook secret",
+)
+def create_secret(session: Session, callback_id: str) -> Response:
+    """Rotate the secret, and show the new one once."""
+    url = url_for(".show", callback_id=callback_id, new="secret")
+    admin, secrets = current_user.admin, app_state().challenger.secrets
+    return create_secret_once(
+        session, url, lambda: rotate_secret(session, admin, callback_id, secrets)[0]
+    )
+
+
+def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Response:
+    admin, reason = current_user.admin, forms.read_reason()
+    try:
+        apply_decision(session, admin, callback_id, step, reason=reason)
+    except (errors.ValidationFailed, errors.CallbackConflict) as error:
+        return _render_failure(session, callback_id, error)
+    if htmx:
+        return _render_callback(session, callback_id)
+    return redirect(url_for(".show", callback_id=callback_id), 303)
+
+
+def _activate(callback_id: str, step: CallbackTransition) -> Response:
+    admin, reason = current_user.admin, forms.read_reason()
+    return _run_outbound(
+        callback_id,
+        lambda: app_state().challenger.activate(admin, callback_id, step, reason=reason),
+    )
+
+
+def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Response:
+    try:
+        operation()
+    except (
+        errors.ValidationFailed,
+        errors.CallbackConflict,
+        errors.CallbackRefused,
+        errors.ChallengeFailed,
+        errors.RateLimited,
+    ) as error:
+        return _report_failure(callback_id, error)
+    if htmx:
+        return run_transaction(lambda session: _render_callback(session, callback_id))
+    return redirect(url_for(".show", callback_id=callback_id), 303)
+
+
+def _report_failure(callback_id: str, error: errors.RestanteError) -> Response:
+    return run_transaction(lambda s: _render_failure(s, callback_id, error))
+
+
+def _render_failure(session: Session, callback_id: str, error: errors.RestanteError) -> Response:
+    status = 422 if isinstance(error, errors.ValidationFailed) else 409
+    if htmx:
+        return render_form_error(_describe_failure(error), status)
+    return _render_callback(
+        session, callback_id, forms.FormError(_describe_failure(error), status=status)
+    )
+
+
+def _describe_failure(error: errors.RestanteError) -> str:
+    match error:
+        case errors.ValidationFailed():
+            if message := forms.check_reason(MAX_REASON_LENGTH):
+                return f"{message} Nothing was changed."
+            return (
+                f"Reason: {forms.field_errors(error)['reason'].rstrip('.')}. Nothing was changed."
+            )
+        case errors.ChallengeFailed():
+            reason = str(error.members.get("reason", ""))
+            return f"The challenge failed. {callback_status.CHALLENGE_FAILURES.get(reason, reason)}"
+        case errors.CallbackRefused():
+            return (
+                "This server no longer allows requests to the webhook's URL. Nothing was changed."
+            )
+        case errors.RateLimited():
+            wait = duration(timedelta(seconds=error.retry_after_seconds))
+            return f"{error.detail.removesuffix(' Retry later.')} Nothing was sent. Try again in {wait}."
+    return f"{error.detail} Nothing was changed."

@@ -1,0 +1,1 @@
+"""Code that the pages share: access control, forms, filters and the layout."""

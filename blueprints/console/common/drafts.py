@@ -1,0 +1,80 @@
+"""Form input that is saved on the server between requests, so that it never appears in a URL."""
+
+from __future__ import annotations
+
+from flask import request, url_for
+from sqlalchemy.orm import Session
+from werkzeug.datastructures import MultiDict
+
+from blueprints.console.common.edit_form import FINGERPRINT_PREFIX, EditForm
+from blueprints.console.common.responses import referring_page
+from blueprints.console.common.user import current_user
+from blueprints.console.quarantine.filter import SELECTION_FIELDS
+from restante.accounts.operators import Operator
+from restante.auth.login.drafts import Draft, read_draft, save_draft
+from restante.auth.login.sessions import SignedIn
+
+DRAFT_FIELD = "draft"
+TRIAGE_FORMS = {
+    "redrive": "console.redrive.confirm",
+    "discard": "console.redrive.confirm_discard",
+}
+"""The endpoint of each triage action's form. The forms share their input."""
+_SAVABLE_FIELDS = frozenset(
+    {
+        *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
+        *("change", "agent", "grant", "shown", "project", "preset"),
+        *("new_project", "capabilities", "next", "requested", "client", "had"),
+    }
+)
+"""Fields that hold no secret. A form with any other field is not saved and must be typed again."""
+_TRIAGE_DRAFT = "/quarantine"
+"""The `action` that marks a draft as triage input."""
+_TRIAGE_FIELDS = frozenset({"why", "way", "force"})
+
+
+def save_form(
+    session: Session, owner: SignedIn | Operator, form: type[EditForm] | None
+) -> str | None:
+    """Save the submitted form, and return the draft's id. Return None if it may hold a secret.
+
+    The fields of `form` and their fingerprints are known to hold no secret.
+    """
+    savable = _SAVABLE_FIELDS.union(form.list_names() if form else ())
+    fields = [
+        (name, value) for name, values in request.form.lists() if name != "csrf" for value in values
+    ]
+    if any(name.removeprefix(FINGERPRINT_PREFIX) not in savable for name, _ in fields):
+        return None
+    return save_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
+
+
+def save_triage_form(session: Session, **extra: str) -> str:
+    """Save the input that the triage forms share, plus `extra`, and return the draft's id."""
+    fields = [(name, value) for name, value in request.form.items() if name in _TRIAGE_FIELDS]
+    return save_draft(session, current_user, Draft(_TRIAGE_DRAFT, None, (*fields, *extra.items())))
+
+
+def save_interrupted_triage(session: Session, operator: Operator) -> str | None:
+    """Save a triage form's input and selection after the session has expired.
+
+    Returns:
+        The URL that resumes the form after sign-in, or None if the request is not a triage form.
+
+    """
+    if request.path not in map(url_for, TRIAGE_FORMS.values()):
+        return None
+    fields = [
+        (name, value)
+        for name, values in request.values.lists()
+        if name in _TRIAGE_FIELDS or name in SELECTION_FIELDS
+        for value in values
+    ]
+    draft_id = save_draft(session, operator, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
+    return f"{request.path}?{DRAFT_FIELD}={draft_id}"
+
+
+def load_triage_form(session: Session) -> MultiDict[str, str]:
+    """Return the fields of the triage draft that the URL names, or no fields."""
+    draft = read_draft(session, current_user, request.args.get(DRAFT_FIELD, ""))
+    return MultiDict(draft.fields if draft is not None and draft.action == _TRIAGE_DRAFT else ())

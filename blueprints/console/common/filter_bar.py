@@ -1,0 +1,34 @@
+"""Jinja filters for the filter bar in `templates/console/macros/filters.html`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
+from urllib.parse import urlencode
+
+from blueprints.console.common.forms import parse_datetime
+
+MAX_SUGGESTIONS = 100
+
+
+def with_query(path: str, *parameters: Mapping[str, object]) -> str:
+    """Return `path` with a query string. Later parameters win, and empty values are left out."""
+    merged = {name: value for mapping in parameters for name, value in mapping.items()}
+    query = urlencode({name: value for name, value in merged.items() if value}, errors="replace")
+    return f"{path}?{query}" if query else path
+
+
+def pair_with_labels(values: Iterable[str]) -> list[tuple[str, str]]:
+    """Return `(value, label)` pairs for a menu whose values are their own labels."""
+    return [(str(value), str(value)) for value in values]
+
+
+def format_datetime_field(text: str, *, is_end: bool = False) -> str:
+    """Format a date or time for a `datetime-local` input, or return "" if it is invalid.
+
+    A date at the end of a range includes that day, so it becomes the following midnight.
+    """
+    at = parse_datetime(text, timedelta(days=1 if is_end else 0))
+    if at is None:
+        return ""
+    return at.isoformat(timespec="seconds" if at.second else "minutes")

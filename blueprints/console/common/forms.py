@@ -1,0 +1,201 @@
+"""Form helpers: field errors, double submissions, reasons, filters and dates."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import secrets
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import TypeVar
+
+from flask import request
+from sqlalchemy.orm import Session
+
+from blueprints.console.common.filters import full_stop
+from blueprints.console.common.user import current_user
+from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
+from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
+
+FORM_KEY_FIELD = "form_key"
+_MAX_FORM_KEY_LENGTH = 64
+MAX_REASON_LENGTH = 2_000
+NO_REASON = "No reason given"
+INVALID_CHOICE = "This value is not one of the available options"
+INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
+
+
+_State = TypeVar("_State", bound=str)
+
+
+class InvalidInput(RestanteError):
+    """The request's parameters are invalid. The error page links to `back_url`."""
+
+    def __init__(self, detail: str, *, title: str = "Invalid request", back_url: str = "") -> None:
+        super().__init__(detail)
+        self.title = title
+        self.back_url = back_url
+
+
+@dataclass(frozen=True, slots=True)
+class FormError:
+    """Why a form is shown again instead of being applied.
+
+    Attributes:
+        message: The text of the alert above the form. Templates read it as `error`.
+        field: The name of the field that `message` is about.
+        errors: The messages that appear next to their fields, by field name.
+        status: The HTTP status code of the page.
+    """
+
+    message: str | None = None
+    field: str | None = None
+    errors: Mapping[str, str] | None = None
+    status: int = 422
+
+
+def join_errors(errors: Mapping[str, str]) -> str:
+    """Join field errors into one text, each prefixed with its field's name."""
+    sentences = (
+        f"{name[:1].upper()}{name[1:]}: {full_stop(message)}" for name, message in errors.items()
+    )
+    return " ".join(sentences)
+
+
+def field_errors(error: ValidationFailed) -> dict[str, str]:
+    """Return the first error message for each top-level field."""
+    errors: dict[str, str] = {}
+    for item in error.members.get("errors", ()):
+        field = str(item["pointer"]).strip("/").partition("/")[0]
+        errors.setdefault(field, str(item["detail"]))
+    return errors
+
+
+def new_form_key() -> str:
+    """Return an idempotency key for a form, so that submitting it twice has no second effect."""
+    return secrets.token_urlsafe(16)
+
+
+def create_once(session: Session, create: Callable[[], bytes]) -> bytes:
+    """Call `create` unless this form was submitted before, and return the created id.
+
+    A form without a key is not deduplicated.
+
+    Raises:
+        IdempotencyInFlight: The first submission is still running.
+        IdempotencyKeyReused: The first submission had different fields.
+
+    """
+    created_id = previous_result(session)
+    if created_id is None:
+        created_id = create()
+        save_result(session, created_id)
+    return created_id
+
+
+def save_result(session: Session, created_id: bytes) -> None:
+    """Record the id that this form created, for `previous_result`."""
+    if key := _form_key():
+        store_result(session, current_user.operator, key, [created_id.hex(), _hash_form()])
+
+
+def previous_result(session: Session) -> bytes | None:
+    """Return the id that an earlier submission of this form created, or None.
+
+    Raises:
+        IdempotencyKeyReused: The earlier submission had different fields.
+
+    """
+    key = _form_key()
+    if not key:
+        return None
+    # Hash only the path, so that a rejected form can be corrected and sent with the same key.
+    stored = replay_or_reserve(
+        session, current_user.operator, key, request_hash("POST", request.path, b"")
+    )
+    if stored is None:
+        return None
+    created_id, form_hash = stored
+    if form_hash != _hash_form():
+        raise IdempotencyKeyReused
+    return bytes.fromhex(created_id)
+
+
+def _hash_form() -> str:
+    """Hash the form's fields, except the key and the CSRF token, which differs between sessions."""
+    fields = sorted(
+        (name, text)
+        for name, texts in request.form.lists()
+        if name not in (FORM_KEY_FIELD, "csrf")
+        for text in texts
+    )
+    encoded = repr(fields).encode("utf-8", "surrogatepass")
+    return hashlib.sha256(encoded).hexdigest()
+
+
+def _form_key() -> str:
+    return request.form.get(FORM_KEY_FIELD, "")[:_MAX_FORM_KEY_LENGTH]
+
+
+def read_typed_reason() -> str:
+    """Return the text of the reason field, which may be empty."""
+    return request.form.get("why", "").strip()
+
+
+def read_reason() -> str:
+    """Return the reason for the audit log. A tenant's only member does not have to enter one."""
+    return read_typed_reason() or (NO_REASON if current_user.is_only_member else "")
+
+
+def check_reason(max_length: int = MAX_REASON_LENGTH) -> str | None:
+    """Return an error message if the reason is empty or too long, and None otherwise."""
+    if 0 < len(read_reason()) <= max_length:
+        return None
+    return f"Enter a reason of 1 to {max_length:,} characters."
+
+
+def read_state_filter(states: Iterable[_State]) -> _State | None:
+    """Return the state that the query string selects, if any. Raise InvalidInput if it is unknown."""
+    text = request.args.get("state")
+    selected = next((state for state in states if state == text), None)
+    if text and selected is None:
+        raise InvalidInput(join_errors({"state": INVALID_CHOICE}), back_url=request.path)
+    return selected
+
+
+def parse_count(text: str, max_digits: int = 9) -> int | None:
+    """Parse a count that may have thousands separators. Return None if it is invalid."""
+    # A comma elsewhere may be a decimal point, and "1,5" must not become 15.
+    plain = re.sub(r",(?=\d{3}\b)", "", text).replace("\N{NO-BREAK SPACE}", "").strip()
+    return int(plain) if plain.isascii() and plain.isdigit() and len(plain) <= max_digits else None
+
+
+def parse_times(
+    fields: Mapping[str, str], *names: str
+) -> tuple[dict[str, datetime], dict[str, str]]:
+    """Parse those of a filter's time fields that are set, and return the times and the errors.
+
+    A date in `until` includes that day.
+    """
+    times, errors = {}, {}
+    for name in filter(fields.get, names):
+        if at := parse_datetime(fields[name], timedelta(days=1 if name == "until" else 0)):
+            times[name] = at
+        else:
+            errors[name] = INVALID_DATETIME
+    return times, errors
+
+
+def parse_datetime(text: str, date_offset: timedelta = timedelta(0)) -> datetime | None:
+    """Parse an ISO 8601 date or time in UTC. Return None if it is invalid.
+
+    A date without a time means midnight plus `date_offset`.
+    """
+    try:
+        at = datetime.fromisoformat(text.removesuffix("Z"))
+    except ValueError:
+        return None
+    if at.tzinfo is not None or not 1970 <= at.year < 9000:
+        return None
+    return at + date_offset if len(text) <= len("2031-05-01") else at

@@ -1,0 +1,233 @@
+"""Prepare the charts of a tenant or an agent for the templates in `templates/console/charts/`.
+
+The server renders each chart as a table, and `static/js/charts.js` draws that table with uPlot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from operator import attrgetter, methodcaller
+
+from flask import request
+from markupsafe import Markup
+from sqlalchemy.orm import Session
+
+from blueprints.console.common.filters import format_seconds
+from blueprints.console.common.forms import InvalidInput
+from blueprints.console.common.user import current_user
+from restante.accounts.clients import ClientStatus
+from restante.accounts.projects import load_projects
+from restante.lifecycle import Status
+from restante.reporting.inboxes import InboxOverview
+from restante.reporting.stats import series as time_series
+from restante.reporting.stats.counters import ActivityCounts
+from restante.reporting.stats.drain import (
+    WINDOW,
+    DrainEstimate,
+    Trend,
+    count_recently_quarantined,
+    estimate_drain,
+)
+from restante.reporting.stats.slots import MINUTE
+from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE
+from restante.storage.clock import database_now
+
+
+@dataclass(frozen=True, slots=True)
+class Series:
+    """A line of a chart, which is also a column of its table.
+
+    Attributes:
+        style: The name of the line's color and dash pattern in `charts.css`.
+        values: One value for each point. None is a gap.
+        summary: The value in the legend.
+    """
+
+    label: str
+    style: str
+    values: Sequence[float | None]
+    summary: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Chart:
+    """A chart with one y axis.
+
+    Attributes:
+        kind: `depth` and `count` are numbers of events, at the end of a step and during a step.
+            `age` and `latency` are seconds, on a linear and on a logarithmic axis.
+        summary_label: What the values in the legend are, such as "Total".
+    """
+
+    title: str
+    kind: str
+    summary_label: str
+    series: Sequence[Series]
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no line has a value other than zero."""
+        return not any(value for series in self.series for value in series.values)
+
+    def format(self, value: float | None) -> str:
+        """Format one of the chart's values."""
+        is_number = value is not None and self.kind in ("depth", "count")
+        return f"{value:,}" if is_number else format_seconds(value)
+
+    def render_cell(self, value: float | None) -> Markup:
+        """Return a table cell. An age is exact but its text is rounded, so its seconds are added."""
+        if value is None or self.kind != "age":
+            return Markup("<td>{}</td>").format(self.format(value))
+        return Markup('<td data-value="{:.0f}">{}</td>').format(value, self.format(value))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChartSet:
+    """The charts of a page.
+
+    Attributes:
+        query: The `range` and `project` that the URL selects. Either may be None.
+        projects: The slugs of the projects to choose from.
+        obstacle: Why the agent cannot drain its backlog, such as "Agent offline", or "".
+    """
+
+    scope: time_series.HistoryScope
+    query: Mapping[str, str | None]
+    projects: Sequence[str]
+    range_name: str
+    points: Sequence[time_series.ChartPoint]
+    charts: Mapping[str, Chart]
+    drain: DrainEstimate
+    recently_quarantined: int
+    obstacle: str
+
+    ranges = time_series.RANGES
+
+    @property
+    def time_range(self) -> time_series.TimeRange:
+        """The range that is shown."""
+        return time_series.RANGES[self.range_name]
+
+    def render_rows(self, name: str) -> Markup:
+        """Return a chart's table rows, newest first. A page has hundreds, so they are kept short."""
+        chart = self.charts[name]
+        rows = [
+            Markup("<tr><th>{} {:%b %H:%M}</th>{}</tr>").format(
+                point.at.day, point.at, Markup().join(map(chart.render_cell, values))
+            )
+            for point, *values in zip(self.points, *(s.values for s in chart.series), strict=True)
+        ]
+        return Markup().join(reversed(rows))
+
+
+def load_charts(
+    session: Session, inbox: InboxOverview | None = None, *, filtered: bool = True
+) -> ChartSet:
+    """Load the charts of an inbox, or else of the tenant.
+
+    Args:
+        session: The request's database session.
+        inbox: The inbox to chart.
+        filtered: Whether the query parameters `range` and `project` apply.
+
+    Raises:
+        InvalidInput: The range or the project does not exist.
+    """
+    admin, now = current_user.admin, database_now(session)
+    projects = load_projects(session, admin.tenant_id) if filtered else {}
+    range_name = _read_choice("range", list(time_series.RANGES)) if filtered else None
+    slug = _read_choice("project", sorted(projects)) if filtered else None
+    query = {"range": range_name, "project": slug}
+    scope = time_series.HistoryScope(
+        inbox.agent if inbox else None, projects[slug].id if slug else None
+    )
+    range_name = range_name or time_series.choose_range(session, admin, scope)
+    points = time_series.load_series(session, admin, time_series.RANGES[range_name], scope)
+    recent = time_series.read_slots(session, admin, scope, MINUTE, now - MAX_SAMPLE_AGE - WINDOW)
+    drain, obstacle = estimate_drain(recent, now), ""
+    # The live counts are newer than the last sample, but they are not split by project.
+    if inbox is not None and not (inbox.counts[Status.PENDING] or inbox.counts[Status.CLAIMED]):
+        drain = DrainEstimate(Trend.EMPTY)
+    elif inbox is not None and (slug is None or drain.trend is not Trend.EMPTY):
+        drain = DrainEstimate(Trend.UNKNOWN) if drain.trend is Trend.EMPTY else drain
+        obstacle = find_obstacle(inbox, now)
+    return ChartSet(
+        scope=scope,
+        query=query,
+        projects=sorted(projects),
+        range_name=range_name,
+        points=points,
+        charts=build_charts(points),
+        drain=drain,
+        recently_quarantined=count_recently_quarantined(recent),
+        obstacle=obstacle,
+    )
+
+
+def find_obstacle(inbox: InboxOverview, now: datetime) -> str:
+    """Return why an agent cannot work on its pending events now, or an empty string if it can."""
+    agent = inbox.agent
+    if not inbox.counts[Status.PENDING]:
+        return ""
+    if agent.status is not ClientStatus.ACTIVE:
+        return f"Agent {agent.status}"
+    if agent.paused:
+        return "Inbox paused"
+    if inbox.outage:
+        return "Waiting out an outage"
+    if agent.throttle.blocked_until(now):
+        return "Agent throttled"
+    return "" if inbox.can_claim(now) or agent.answered_by_people else "Agent offline"
+
+
+def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
+    """Return all charts by name. `latency` is empty for an inbox, which has no histogram."""
+    total = time_series.sum_counts(points)
+
+    def sampled(label: str, style: str, attribute: str) -> Series:
+        values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]
+        return Series(label, style, values, values[-1] if values else None)
+
+    def counted(label: str, style: str, read: Callable[[ActivityCounts], float | None]) -> Series:
+        values = [read(p.counts) if p.counts else None for p in points]
+        return Series(label, style, values, read(total))
+
+    depth = [
+        sampled("Pending", "pending", "depth.pending"),
+        sampled("In progress", "claimed", "depth.claimed"),
+        sampled("Scheduled", "scheduled", "depth.scheduled"),
+        sampled("Quarantined", "quarantined", "depth.quarantined"),
+    ]
+    throughput = [
+        counted("Arrived", "pending", attrgetter("arrived")),
+        counted("Completed", "completed", attrgetter("completed")),
+    ]
+    failures = [
+        counted("Failed attempts", "claimed", attrgetter("failed_attempts")),
+        counted("Expired leases", "scheduled", attrgetter("lease_expirations")),
+        counted("Webhook errors", "webhook", attrgetter("webhook_errors")),
+        counted("Quarantined", "quarantined", attrgetter("newly_quarantined")),
+    ]
+    age = [sampled("Age", "pending", "oldest_pending_seconds")]
+    latency = [
+        counted(f"p{rank}", f"p{rank}", methodcaller("latency_seconds", rank / 100))
+        for rank in (50, 95, 99)
+    ]
+    return {
+        "depth": Chart("Inbox depth", "depth", "Latest", depth),
+        "throughput": Chart("Arrivals and completions", "count", "Total", throughput),
+        "failures": Chart("Failures", "count", "Total", failures),
+        "age": Chart("Oldest pending event", "age", "Latest", age),
+        "latency": Chart("End-to-end latency", "latency", "Overall", latency),
+    }
+
+
+def _read_choice(name: str, choices: Sequence[str]) -> str | None:
+    """Return a query parameter, or None if it is missing. Raise InvalidInput if it is no choice."""
+    value = request.args.get(name) or None
+    if value is not None and value not in choices:
+        message = f"{name.capitalize()}: Choose one of the listed options, or remove the filter."
+        raise InvalidInput(message, back_url=request.path)
+    return value

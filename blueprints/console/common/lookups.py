@@ -1,0 +1,32 @@
+"""Look up names, projects and agents in the signed-in operator's tenant."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from sqlalchemy.orm import Session
+
+from blueprints.console.common.user import current_user
+from restante.accounts.clients import Client, ClientStatus, read_client
+from restante.accounts.names import display_names
+from restante.accounts.projects import load_projects
+from restante.errors import NotFound
+from restante.permissions.principal import PrincipalKind
+
+
+def load_names(session: Session, ids: Iterable[str | None]) -> dict[str, str]:
+    """Map public ids to display names, leaving out ids that do not belong to the tenant."""
+    return display_names(session, current_user.admin.tenant_id, ids)
+
+
+def load_slugs(session: Session) -> list[str]:
+    """Return the slugs of all projects, sorted."""
+    return sorted(load_projects(session, current_user.admin.tenant_id))
+
+
+def load_live_agent(session: Session, agent_id: str) -> Client:
+    """Return an agent. Raise NotFound if it does not exist or has been removed."""
+    agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
+    if agent.status is ClientStatus.REMOVED:
+        raise NotFound
+    return agent

@@ -1,0 +1,116 @@
+"""The signed-in operator, as Flask-Login's `current_user`.
+
+The user comes from the session row that the session cookie names. Flask's own cookie session and
+Flask-Login's "remember me" cookie are not used, so deleting the row signs the operator out at once.
+"""
+
+from __future__ import annotations
+
+from dataclasses import fields, replace
+
+import flask_login
+from flask import Request, current_app, g, request
+
+from blueprints.api_common.admission import forget_client, remember_client
+from blueprints.api_common.call import request_id
+from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.auth.login.sessions import SignedIn, resume_session
+from restante.permissions.roles import Permission, role_allows
+from restante_server.config import is_loopback
+from restante_server.extensions import app_state, db, login_manager
+
+PLATFORM_ID = b"\0" * 16
+"""The stand-in tenant id for platform operators, who belong to no tenant."""
+_PROXY_HEADERS = ("forwarded", "via", "x-forwarded-", "x-real-ip")
+"""The beginnings of the names of the headers that proxies add."""
+
+
+class ConsoleUser(SignedIn):
+    """An operator's session, with the attributes that Flask-Login expects of a user."""
+
+    __slots__ = ()
+
+    is_authenticated = True
+    is_active = True
+    is_anonymous = False
+
+    def get_id(self) -> str:
+        """Return the operator's id, as Flask-Login's user protocol requires."""
+        return self.operator.id.hex()
+
+    def can(self, permission: Permission) -> bool:
+        """Return whether the operator's role includes the permission."""
+        return role_allows(self.operator.role, permission)
+
+    @property
+    def origin(self) -> AuditContext:
+        """The operator, IP address and request id, for the audit log."""
+        return AuditContext(self.operator.actor, request.remote_addr, request_id(request))
+
+    @property
+    def admin(self) -> Administrator:
+        """The operator in the form that the engine's administrative functions take."""
+        return Administrator.from_operator(self.operator, self.origin, sudo=self.in_sudo_mode)
+
+
+current_user: ConsoleUser = flask_login.current_user
+"""Flask-Login's proxy. Outside a view that requires a login, only `is_authenticated` may be read."""
+
+
+def anonymous_origin() -> AuditContext:
+    """Return the audit context of a request from a visitor who is not signed in."""
+    return AuditContext(Actor(ActorKind.CLIENT), request.remote_addr, request_id(request))
+
+
+def is_local_demo() -> bool:
+    """Return whether this is a demo that only this machine uses, which needs no re-authentication.
+
+    A reverse proxy also connects from loopback, so any sign of one rules this out.
+    """
+    settings = app_state().settings
+    return (
+        current_app.config["LOCAL_DEMO"]
+        and settings.localhost_url is not None
+        and not settings.trusted_proxies
+        and is_loopback(request.remote_addr or "")
+        and not any(name.lower().startswith(_PROXY_HEADERS) for name, _ in request.headers)
+    )
+
+
+def reload_user(*, extend_session: bool) -> None:
+    """Load `current_user` from the session row, in the current transaction.
+
+    Args:
+        extend_session: Count the request as activity, which postpones the idle timeout.
+
+    """
+    forget_user()
+    g.extend_session = extend_session
+    current_user.get_id()  # Flask-Login loads the user on first use.
+
+
+def forget_user() -> None:
+    """Drop the cached user, so that `current_user` is anonymous until `reload_user` is called."""
+    g.pop("_login_user", None)  # Flask-Login has no public function that clears this cache.
+    g.pop("extend_session", None)
+
+
+def _load_user(http_request: Request) -> ConsoleUser | None:
+    # Any template can cause this call by using `current_user`. Public pages and error pages have no
+    # transaction, so they must not query the database.
+    token = read_cookie(http_request, SESSION_COOKIE)
+    if token is None or "extend_session" not in g:
+        return None
+    login = resume_session(db.session(), token, extend=g.extend_session)
+    if login is None:
+        forget_client()
+        return None
+    remember_client(login.operator.tenant_id or PLATFORM_ID, login.operator.id)
+    if is_local_demo():
+        login = replace(login, in_sudo_mode=True)
+    return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})
+
+
+login_manager.request_loader(_load_user)

@@ -1,0 +1,116 @@
+"""Assignments: which agent has which work and why, and a form to cancel one."""
+
+from __future__ import annotations
+
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from sqlalchemy.orm import Session
+from werkzeug import Response
+
+from blueprints.console.common import forms
+from blueprints.console.common.guard import permission_required
+from blueprints.console.common.lookups import load_names
+from blueprints.console.common.responses import render_form
+from blueprints.console.common.user import current_user
+from blueprints.console.quarantine.filter import UNKNOWN_ID
+from restante.accounts.names import find_agent_id_by_name
+from restante.coordination.assignment_listing import STATE_ORDER, list_assignments, read_assignment
+from restante.coordination.assignments import OPEN_STATES, AssignmentState, cancel_assignment
+from restante.errors import EventFinal
+from restante.ids import Prefix, decode_id
+from restante.inbox.publishing.reachability import get_reachability
+from restante.lifecycle import Status
+from restante.permissions.roles import Permission
+from restante.reporting.inboxes import read_inbox
+
+blueprint = Blueprint("assignments", __name__)
+
+PAGE_SIZE = 25
+ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
+
+
+@blueprint.get("/assignments")
+@permission_required(Permission.EVENTS_READ)
+def index(session: Session) -> ResponseReturnValue:
+    """List assignments, the unroutable ones first."""
+    admin, args = current_user.admin, request.args
+    state = forms.read_state_filter(AssignmentState)
+    agent = args.get("agent", "").strip()[:190]
+    agent_id = (
+        (find_agent_id_by_name(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
+    )
+    assignments, token = list_assignments(
+        session,
+        admin,
+        limit=PAGE_SIZE,
+        token=args.get("page"),
+        state=state,
+        agent_id=agent_id,
+    )
+    parties = [name for item in assignments for name in (item.agent_id, item.created_by)]
+    return render_template(
+        "console/coordination/assignments.html",
+        assignments=assignments,
+        page_token=token,
+        selected_state=state,
+        agent=agent,
+        states=STATE_ORDER,
+        names=load_names(session, parties),
+    )
+
+
+@blueprint.get("/assignments/<assignment_id>")
+@permission_required(Permission.EVENTS_READ)
+def show(session: Session, assignment_id: str) -> Response:
+    """Show an assignment with all its routing decisions."""
+    return _render_assignment(session, assignment_id)
+
+
+@blueprint.post("/assignments/<assignment_id>/cancel")
+@permission_required(Permission.EVENTS_CANCEL)
+def cancel(session: Session, assignment_id: str) -> Response:
+    """Cancel an assignment. An agent that has claimed its event is asked to stop."""
+    if message := forms.check_reason():
+        return _render_assignment(session, assignment_id, forms.FormError(message))
+    raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
+    try:
+        cancel_assignment(session, current_user.admin, raw_id, forms.read_reason())
+    except EventFinal:
+        return _render_assignment(
+            session, assignment_id, forms.FormError(ALREADY_ENDED, status=409)
+        )
+    return redirect(url_for(".show", assignment_id=assignment_id), 303)
+
+
+def _render_assignment(
+    session: Session, assignment_id: str, error: forms.FormError | None = None
+) -> Response:
+    admin = current_user.admin
+    details = read_assignment(session, admin, decode_id(Prefix.ASSIGNMENT, assignment_id))
+    assignment = details.assignment
+    considered = [c["agent_id"] for decision in details.decisions for c in decision["candidates"]]
+    parties = [
+        assignment.agent_id,
+        assignment.created_by,
+        *considered,
+        *(e.agent_id for e in details.events),
+    ]
+    unread = bool(details.events) and details.events[-1].status is Status.PENDING
+    return render_form(
+        "console/coordination/assignment.html",
+        error=error,
+        assignment=assignment,
+        decisions=details.decisions,
+        events=details.events,
+        names=load_names(session, parties),
+        outage=read_inbox(session, current_user.admin, assignment.agent_id).outage
+        if assignment.agent_id
+        else None,
+        stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
+        may_cancel=current_user.can(Permission.EVENTS_CANCEL) and assignment.state in OPEN_STATES,
+    )
+
+
+def _is_offline(session: Session, agent_id: str | None) -> bool:
+    raw_id = decode_id(Prefix.AGENT, agent_id or "")
+    return raw_id is not None and get_reachability(session, raw_id)["mode"] == "away"

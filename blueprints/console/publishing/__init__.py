@@ -1,1 +1,0 @@
-"""Pages for sources (inbound webhooks) and schedules, which publish events."""

@@ -1,0 +1,1 @@
+"""Bulk jobs, which redrive, discard, cancel or erase many events in small batches."""

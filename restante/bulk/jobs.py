@@ -1,0 +1,426 @@
+"""Create, preview, list and cancel triage jobs, which act on many events.
+
+A job covers only the events that it selected when it was created, and `runner` executes it. The
+exceptions are the jobs that cancel a removed agent's events or erase its data, which search as they go.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.clients import ClientStatus
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Action, AuditOutcome
+from restante.bulk.waiting_events import WaitingFilter, select_waiting
+from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id, new_id
+from restante.inbox.publishing.reachability import get_presences
+from restante.models.accounts import Client
+from restante.models.audit import AuditEntry
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.permissions.roles import Permission
+from restante.quarantine.amend import check_may_amend
+from restante.quarantine.selection import (
+    FailureFilter,
+    TriageSelection,
+    select_by_filter,
+    select_by_ids,
+)
+from restante.storage.clock import database_now
+from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_many
+from restante.storage.pagination import Page, fetch_page
+
+
+class TriageAction(StrEnum):
+    """The action that a job applies to each event."""
+
+    REDRIVE = "redrive"
+    DISCARD = "discard"
+    AMEND = "amend"
+    CANCEL = "cancel"
+    ERASE = "erase"
+
+
+class JobState(StrEnum):
+    """The state of a triage job."""
+
+    RUNNING = "running"
+    COMPLETED = "completed"
+    CANCELLED = "cancelled"
+
+
+REQUIRED_PERMISSIONS = {
+    TriageAction.REDRIVE: Permission.EVENTS_REDRIVE,
+    TriageAction.AMEND: Permission.EVENTS_REDRIVE,
+    TriageAction.DISCARD: Permission.EVENTS_DISCARD,
+    TriageAction.CANCEL: Permission.EVENTS_CANCEL,
+    TriageAction.ERASE: Permission.DATA_ERASE,
+}
+QUARANTINE_ACTIONS = frozenset(TriageAction) - {TriageAction.CANCEL, TriageAction.ERASE}
+"""The actions that work on quarantined events."""
+MAX_CANARY_INBOXES = 500
+"""The number of inboxes among which a job looks for an online agent to get its canary."""
+_AUDIT_ACTIONS = {
+    TriageAction.REDRIVE: Action.EVENT_REDRIVE,
+    TriageAction.AMEND: Action.EVENT_AMEND,
+    TriageAction.DISCARD: Action.EVENT_DISCARD,
+    TriageAction.CANCEL: Action.EVENT_CANCEL,
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TriageRequest:
+    """A request to create or preview a triage job.
+
+    Attributes:
+        chosen: A filter, or event ids in the order given. None stands for a malformed id.
+        stagger_seconds: The pause between events.
+        amended_payload: The new payload, for AMEND.
+        expected: The total from a dry run. The job is rejected if the total has changed.
+        canary: Process one event first, and the rest only after that event is completed.
+    """
+
+    action: TriageAction
+    chosen: FailureFilter | WaitingFilter | Sequence[bytes | None]
+    reason: str
+    force: bool = False
+    stagger_seconds: float = 0
+    amended_payload: bytes | None = None
+    expected: int | None = None
+    canary: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TriageJob:
+    """A triage job, or the result of a dry run if `job_id` is None. Times are in UTC.
+
+    Attributes:
+        removed: In a dry run, the events that cannot run because their agent was removed.
+        canary_id: The event that was processed first.
+        canary_sent_at: When the canary returned to its inbox.
+        resumed_at: When the job stopped waiting for the canary and went on.
+        needs_attention: The canary stopped the job, and nobody has continued or dismissed it.
+        continued_as: The job that took over the remaining events.
+        agent_id: The removed agent whose events the job cancels or erases.
+        inboxes: In a dry run, pairs of agent id and event count, largest count first.
+        outcomes: In a dry run, pairs of an `OVERALL_OUTCOME` and its number of matching events.
+        first_event_id: In a dry run, the event that would be processed first.
+    """
+
+    job_id: bytes | None
+    action: TriageAction
+    state: JobState | None
+    reason: str
+    matched: int
+    later_settled: int
+    beyond_dedup_horizon: int
+    capped: bool
+    total: int
+    done: int = 0
+    skipped: int = 0
+    removed: int | None = None
+    actor_kind: str | None = None
+    actor_id: str | None = None
+    created_at: datetime | None = None
+    finished_at: datetime | None = None
+    stagger_ms: int = 0
+    canary: bool = False
+    canary_id: bytes | None = None
+    canary_sent_at: datetime | None = None
+    resumed_at: datetime | None = None
+    stop_reason: str | None = None
+    needs_attention: bool = False
+    continued_as: bytes | None = None
+    agent_id: bytes | None = None
+    inboxes: tuple[tuple[str, int], ...] = ()
+    outcomes: tuple[tuple[str, int], ...] = ()
+    first_event_id: str | None = None
+
+    @property
+    def public_id(self) -> str | None:
+        """The `job_…` id, or None for a dry run."""
+        return None if self.job_id is None else encode_id(Prefix.JOB, self.job_id)
+
+    @property
+    def remaining(self) -> int:
+        """The number of events that the job has not reached."""
+        return self.total - self.done - self.skipped
+
+    @property
+    def awaits_canary(self) -> bool:
+        """Whether the job has sent its canary and waits for the agent to complete it."""
+        is_running = self.state is JobState.RUNNING
+        return is_running and self.canary_id is not None and self.resumed_at is None
+
+    @property
+    def can_be_stopped(self) -> bool:
+        """Whether an operator may stop the job. Nothing else would end a removed agent's events."""
+        return self.action is not TriageAction.CANCEL or self.agent_id is None
+
+    @property
+    def continued_as_public_id(self) -> str | None:
+        """The `job_…` id of the job that took over the remaining events, if any."""
+        return None if self.continued_as is None else encode_id(Prefix.JOB, self.continued_as)
+
+    @property
+    def agent_public_id(self) -> str | None:
+        """The `agt_…` id of the removed agent that the job works on, if any."""
+        return None if self.agent_id is None else encode_id(Prefix.AGENT, self.agent_id)
+
+    @property
+    def canary_event_id(self) -> str | None:
+        """The `evt_…` id of the canary event, if any."""
+        return None if self.canary_id is None else encode_id(Prefix.EVENT, self.canary_id)
+
+
+JOBS = RowLoader(TriageJob, BulkJob.__table__)
+
+
+class SelectionChanged(ValidationFailed):
+    """The selection has changed since the dry run, so no job was started."""
+
+
+def preview_job(
+    session: Session, administrator: Administrator, request: TriageRequest
+) -> TriageJob:
+    """Return what the job would do now, without changing anything (a dry run)."""
+    selection = _select_events(session, administrator, request)
+    event_ids = _eligible_ids(request, selection)
+    by_inbox = Counter(selection.recipients[event_id] for event_id in event_ids)
+    return replace(
+        _summarize(request, selection),
+        inboxes=tuple(
+            (encode_id(Prefix.AGENT, id_), total) for id_, total in by_inbox.most_common()
+        ),
+        first_event_id=encode_id(Prefix.EVENT, event_ids[0]) if event_ids else None,
+        outcomes=tuple(sorted(selection.outcomes.items(), reverse=True)),
+    )
+
+
+def start_job(session: Session, administrator: Administrator, request: TriageRequest) -> bytes:
+    """Create a job that is due immediately, and return its id.
+
+    Raises:
+        ValidationFailed: A named event is not in the tenant's quarantine, or cannot be redriven or
+            amended.
+        SelectionChanged: The number of events differs from `request.expected`.
+        PermissionDenied: The caller lacks the permission, or amends a payload that is redacted.
+    """
+    selection = _select_events(session, administrator, request)
+    summary = _summarize(request, selection)
+    if request.expected is not None and request.expected != summary.total:
+        raise SelectionChanged.at(
+            "/expected",
+            f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
+            "dry run and use its count.",
+        )
+    canary = request.canary and request.action is TriageAction.REDRIVE
+    job_id = insert_job(
+        session,
+        administrator,
+        request.action,
+        request.reason,
+        has_work=summary.total > 0,
+        forced=request.force,
+        stagger_ms=round(request.stagger_seconds * 1000),
+        amended_payload=request.amended_payload,
+        canary=canary,
+        **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
+    )
+    items = [
+        {"job_id": job_id, "ordinal": n, "event_id": event_id}
+        for n, event_id in enumerate(_eligible_ids(request, selection))
+    ]
+    insert_many(session, BulkJobItem, items)
+    administrator.record(
+        session,
+        _AUDIT_ACTIONS[request.action],
+        encode_id(Prefix.JOB, job_id),
+        reason=f"{_format_total(summary.total, canary=canary)}: {request.reason}",
+    )
+    return job_id
+
+
+def insert_job(
+    session: Session,
+    administrator: Administrator,
+    action: TriageAction,
+    reason: str,
+    *,
+    has_work: bool = True,
+    **columns: Any,
+) -> bytes:
+    """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
+    job_id, now, actor = new_id(), database_now(session), administrator.audit.actor
+    session.execute(
+        insert(BulkJob).values(
+            job_id=job_id,
+            tenant_id=administrator.tenant_id,
+            action=action,
+            state=JobState.RUNNING if has_work else JobState.COMPLETED,
+            reason=reason,
+            actor_kind=actor.kind,
+            actor_id=actor.id,
+            created_at=now,
+            finished_at=None if has_work else now,
+            due_at=now if has_work else None,
+            **columns,
+        )
+    )
+    return job_id
+
+
+def read_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
+    """Return one of the tenant's jobs, or raise NotFound."""
+    administrator.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
+    job = _get_job(session, administrator.tenant_id, job_id)
+    administrator.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
+    return job
+
+
+def cancel_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
+    """Stop a running job and return it. A job that has ended is left unchanged.
+
+    Raises:
+        ValidationFailed: The job is cancelling the events of a removed agent.
+    """
+    found = _get_job(session, administrator.tenant_id, job_id)
+    administrator.require(REQUIRED_PERMISSIONS[found.action])
+    if found.state == JobState.RUNNING and not found.can_be_stopped:
+        raise ValidationFailed.at(
+            "job_id", "cancels the events of a removed agent and cannot be stopped. Let it finish."
+        )
+    # A redrive keeps its items, so that it can be continued (see `remaining`).
+    if found.state == JobState.RUNNING and found.action != TriageAction.REDRIVE:
+        # Lock order: the job's items, then the job, as in the runner.
+        session.execute(delete(BulkJobItem).filter_by(job_id=found.job_id))
+    ended = change_rows(
+        session,
+        update(BulkJob)
+        .filter_by(job_id=found.job_id, state=JobState.RUNNING)
+        .values(build_end_values(JobState.CANCELLED, database_now(session)))
+        .values(amended_payload=None),
+    )
+    if ended:
+        administrator.record(session, Action.JOB_CANCEL, found.public_id)
+    return _get_job(session, administrator.tenant_id, job_id)
+
+
+def _format_total(total: int, *, canary: bool) -> str:
+    if total == 1:
+        return "1 event"
+    return f"{total} events, starting with one" if canary and total else f"{total} events"
+
+
+def build_end_values(state: JobState, now: datetime) -> dict[str, Any]:
+    """Return the column values that end a job."""
+    return {"state": state, "finished_at": now, "due_at": None}
+
+
+def _select_events(
+    session: Session, administrator: Administrator, request: TriageRequest
+) -> TriageSelection:
+    tenant_id, to_run = administrator.tenant_id, request.action is not TriageAction.DISCARD
+    administrator.require(REQUIRED_PERMISSIONS[request.action])
+    if request.action is TriageAction.AMEND:
+        check_may_amend(session, administrator)
+    if isinstance(request.chosen, WaitingFilter):
+        return select_waiting(session, tenant_id, request.chosen)
+    if isinstance(request.chosen, FailureFilter):
+        found = select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
+    else:
+        found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
+        if request.action is TriageAction.AMEND:
+            found.check_amendable()
+    return _put_online_first(session, found) if request.canary and to_run else found
+
+
+def _put_online_first(session: Session, selection: TriageSelection) -> TriageSelection:
+    """Move the inboxes of agents that can claim now to the front, so that one gets the canary."""
+    recipient_ids = list(dict.fromkeys(selection.recipients.values()))[:MAX_CANARY_INBOXES]
+    if len(recipient_ids) < 2:
+        return selection
+    presences = get_presences(session, recipient_ids)
+    may_claim = select(Client.principal_id).filter_by(status=ClientStatus.ACTIVE, paused=False)
+    rows = session.scalars(may_claim.where(Client.principal_id.in_(presences)))
+    online = {agent_id for agent_id in rows if presences[agent_id]["mode"] != "away"}
+    events = sorted(selection.events, key=lambda id_: selection.recipients[id_] not in online)
+    return replace(selection, events=events)
+
+
+def _eligible_ids(request: TriageRequest, selection: TriageSelection) -> list[bytes]:
+    force = request.force or request.action is TriageAction.DISCARD
+    return selection.eligible_ids(force=force)
+
+
+def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
+    return TriageJob(
+        job_id=None,
+        action=request.action,
+        state=None,
+        reason=request.reason,
+        matched=len(selection.events),
+        later_settled=len(selection.late),
+        beyond_dedup_horizon=len(selection.forgotten),
+        capped=selection.capped,
+        total=len(_eligible_ids(request, selection)),
+        removed=None
+        if request.action in (TriageAction.DISCARD, TriageAction.CANCEL)
+        else len(selection.removed),
+    )
+
+
+def find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
+    """Return the row of one of the tenant's jobs, or raise NotFound."""
+    return fetch_one(
+        session, select(BulkJob.__table__).filter_by(tenant_id=tenant_id, job_id=job_id)
+    )
+
+
+def _get_job(session: Session, tenant_id: bytes, job_id: bytes | None) -> TriageJob:
+    query = JOBS.select().where(BulkJob.tenant_id == tenant_id, BulkJob.job_id == job_id)
+    return JOBS.one(session, query)
+
+
+_COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", "total")
+
+
+def list_jobs(
+    session: Session, administrator: Administrator, *, limit: int, token: str | None = None
+) -> Page[TriageJob]:
+    """Return a page of the tenant's jobs, newest first."""
+    administrator.require(Permission.QUARANTINE_READ)
+    list_key = ("jobs", administrator.tenant_id.hex())
+    query = JOBS.select().where(BulkJob.tenant_id == administrator.tenant_id)
+    page = fetch_page(
+        session, query, list_key, by=BulkJob.job_id, limit=limit, token=token, descending=True
+    )
+    return page.map(JOBS.build)
+
+
+def find_cancelling_actor(
+    session: Session, administrator: Administrator, job: TriageJob
+) -> str | None:
+    """Return the actor who cancelled the job, according to the audit log.
+
+    The result is an `opr_…` or `svc_…` id, or the actor's kind if it has no id. It is None if the
+    job was not cancelled by an actor.
+    """
+    administrator.require(Permission.QUARANTINE_READ)
+    if job.state is not JobState.CANCELLED or job.stop_reason is not None:
+        return None
+    query = select(func.coalesce(AuditEntry.actor_id, AuditEntry.actor_kind)).where(
+        AuditEntry.chain_id == administrator.tenant_id,
+        AuditEntry.action == Action.JOB_CANCEL.value,
+        AuditEntry.target == job.public_id,
+        AuditEntry.outcome == AuditOutcome.DONE.value,
+    )
+    return session.scalar(query.limit(1))

@@ -1,0 +1,107 @@
+"""Report which quarantined events the running triage jobs have yet to process, by cause."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.bulk.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.inbox import EventFailure
+from restante.permissions.roles import Permission
+from restante.quarantine.causes import CauseCount
+from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
+
+MAX_JOBS = 20
+"""The maximum number of jobs to report."""
+SCAN_LIMIT = 2_000
+"""The maximum number of remaining events to scan for each job."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobProgress:
+    """A running job and its remaining events.
+
+    Attributes:
+        remaining: The matching events by cause, largest count first.
+        truncated: The job has more than SCAN_LIMIT events left.
+    """
+
+    job: TriageJob
+    remaining: tuple[CauseCount, ...]
+    truncated: bool
+
+    @property
+    def remaining_count(self) -> int:
+        """The number of remaining events of all causes."""
+        return sum(item.count for item in self.remaining)
+
+    def count_for_cause(self, failure_signature: str) -> int:
+        """Return the number of remaining events of one cause."""
+        return sum(
+            item.count for item in self.remaining if item.failure_signature == failure_signature
+        )
+
+
+def list_job_progress(
+    session: Session,
+    administrator: Administrator,
+    target: FailureFilter | Sequence[bytes | None] | None = None,
+    *,
+    job_id: bytes | None = None,
+) -> list[JobProgress]:
+    """Return the progress of the tenant's running jobs, newest first.
+
+    Events that left the quarantine after the job was created are not counted, even if they have
+    failed again, because the job will skip them.
+
+    `target` is a filter or event ids that restrict which events are counted. Pass `job_id` to
+    report only this job.
+    """
+    administrator.require(Permission.QUARANTINE_READ)
+    query = JOBS.select().where(
+        BulkJob.tenant_id == administrator.tenant_id, BulkJob.due_at.is_not(None)
+    )
+    if job_id is not None:
+        query = query.where(BulkJob.job_id == job_id)
+    query = query.where(BulkJob.action.in_(sorted(QUARANTINE_ACTIONS)))
+    jobs = JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(MAX_JOBS))
+    return [_load_progress(session, job, target) for job in jobs]
+
+
+def _load_progress(
+    session: Session, job: TriageJob, target: FailureFilter | Sequence[bytes | None] | None
+) -> JobProgress:
+    if job.created_at is None:  # A dry run is not stored, so it has no remaining events.
+        return JobProgress(job, (), truncated=False)
+    next_items = (
+        select(BulkJobItem.event_id)
+        .filter_by(job_id=job.job_id)
+        .order_by(BulkJobItem.ordinal)
+        .limit(SCAN_LIMIT)
+        .subquery()
+    )
+    query = (
+        select(
+            EventFailure.failure_signature,
+            func.max(EVENT_TYPE).label("type"),
+            func.max(EventFailure.code).label("code"),
+            func.max(EventFailure.message).label("message"),
+            func.count().label("count"),
+            (func.count(EventFailure.message.distinct()) > 1).label("has_variants"),
+        )
+        .join(next_items, next_items.c.event_id == EventFailure.event_id)
+        .where(was_quarantined_by(session, job.created_at))
+        .group_by(EventFailure.failure_signature)
+        .order_by(func.count().desc(), EventFailure.failure_signature)
+    )
+    if isinstance(target, FailureFilter):
+        query = query.where(*target.conditions())
+    elif target is not None:
+        query = query.where(EventFailure.event_id.in_([item for item in target if item]))
+    remaining = [CauseCount(**row) for row in session.execute(query).mappings()]
+    return JobProgress(job, tuple(remaining), job.remaining > SCAN_LIMIT)

@@ -1,0 +1,187 @@
+"""Continue or dismiss the remaining events of a redrive that waits or has stopped.
+
+A redrive that stops keeps the list of events that it did not reach. A job never runs again once it
+has ended, so continuing moves that list to a new job.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import timedelta
+from typing import Any
+
+from sqlalchemy import delete, func, insert, literal, select, true, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Action
+from restante.bulk import jobs
+from restante.ids import Prefix, encode_id
+from restante.inbox.failures import OVERALL_OUTCOME
+from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.inbox import EventFailure
+from restante.models.types import Id
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now
+from restante.storage.loading import change_rows
+from restante.storage.prune import prune_by_id
+from restante.storage.tenant_status import not_suspended
+
+JOB_RETENTION = timedelta(days=30)
+"""How long a job is kept after it has ended."""
+PRUNE_BATCH_SIZE = 10
+"""The number of jobs to delete per transaction. Each can have 50,000 remaining events."""
+
+
+def skip_canary(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
+    """Let a job process its remaining events without waiting for its first event.
+
+    A job that is not waiting is left unchanged.
+
+    Raises:
+        NotFound: The tenant has no such job.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    job, now = jobs.find_job_row(session, administrator.tenant_id, job_id), database_now(session)
+    resumed = change_rows(
+        session,
+        update(BulkJob)
+        .filter_by(job_id=job.job_id, state=jobs.JobState.RUNNING, resumed_at=None)
+        .where(BulkJob.canary_id.is_not(None))
+        .values(resumed_at=now, due_at=now),
+    )
+    if resumed:
+        _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the first event")
+
+
+def continue_job(
+    session: Session, administrator: Administrator, job_id: bytes | None, *, canary: bool = False
+) -> bytes | None:
+    """Start a job for the events that a stopped job did not reach, at the same rate.
+
+    Pass `canary` to try another event first.
+
+    Returns:
+        The id of the new job, also if an earlier call started it. None if the job has not stopped
+        or has no remaining events.
+
+    Raises:
+        NotFound: The tenant has no such job.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    job = jobs.find_job_row(session, administrator.tenant_id, job_id)
+    if job.state != jobs.JobState.CANCELLED:
+        return None
+    # Lock order: the job's items, then the job. The first item serves as the lock of the list.
+    is_remaining = BulkJobItem.job_id == job.job_id
+    first = session.scalar(
+        select(BulkJobItem.ordinal)
+        .where(is_remaining)
+        .order_by(BulkJobItem.ordinal)
+        .limit(1)
+        .with_for_update()
+    )
+    if first is None:
+        continued_as: bytes | None = jobs.find_job_row(session, job.tenant_id, job_id).continued_as
+        return continued_as
+    total = session.execute(select(func.count()).where(is_remaining)).scalar_one()
+    new_id = jobs.insert_job(
+        session,
+        administrator,
+        jobs.TriageAction(job.action),
+        job.reason,
+        forced=job.forced,
+        stagger_ms=job.stagger_ms,
+        canary=canary,
+        matched=total,
+        total=total,
+    )
+    items = select(literal(new_id, Id), BulkJobItem.ordinal - first, BulkJobItem.event_id)
+    session.execute(
+        insert(BulkJobItem).from_select(list(BulkJobItem.__table__.c), items.where(is_remaining))
+    )
+    _drop_remaining(session, job.job_id, continued_as=new_id)
+    reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
+    _audit(session, administrator, Action.JOB_CONTINUE, job, reason)
+    return new_id
+
+
+def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
+    """Remove a stopped job from the alerts. Its remaining events can still be redriven.
+
+    Raises:
+        NotFound: The tenant has no such job.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    job = jobs.find_job_row(session, administrator.tenant_id, job_id)
+    dismissed = change_rows(
+        session,
+        update(BulkJob)
+        .filter_by(job_id=job.job_id, needs_attention=True)
+        .values(needs_attention=False),
+    )
+    if dismissed:
+        _audit(session, administrator, Action.JOB_DISMISS, job)
+
+
+def list_stopped_jobs(
+    session: Session, administrator: Administrator, *, limit: int
+) -> list[jobs.TriageJob]:
+    """Return the jobs that their first event stopped and that need a decision, newest first."""
+    administrator.require(Permission.QUARANTINE_READ)
+    query = jobs.JOBS.select().where(*_needs_attention(administrator.tenant_id))
+    return jobs.JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(limit))
+
+
+def has_remaining(session: Session, job_id: bytes | None) -> bool:
+    """Return whether a job still has a list of events that it has not reached."""
+    query = select(BulkJobItem.ordinal).filter_by(job_id=job_id).limit(1)
+    return session.scalar(query) is not None
+
+
+def count_outcomes(session: Session, job_id: bytes | None) -> list[tuple[str, int]]:
+    """Count a job's next 2,000 events by their `OVERALL_OUTCOME`."""
+    outcome = select(OVERALL_OUTCOME).where(EventFailure.event_id == BulkJobItem.event_id)
+    query = select(outcome.scalar_subquery()).where(BulkJobItem.job_id == job_id)
+    outcomes = session.scalars(query.order_by(BulkJobItem.ordinal).limit(2000))
+    return Counter(filter(None, outcomes)).most_common()
+
+
+def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
+    """Close the stopped jobs whose remaining events have all left the quarantine in other ways."""
+    stopped = select(BulkJob.job_id).where(*_needs_attention(tenant_id))
+    for job_id in session.scalars(stopped.order_by(BulkJob.job_id)).all():
+        quarantined = (
+            select(BulkJobItem.ordinal)
+            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+            .join(EventFailure, EventFailure.event_id == BulkJobItem.event_id)
+            .where(BulkJobItem.job_id == job_id, EventFailure.quarantined_at.is_not(None))
+        )
+        if session.scalar(quarantined.limit(1)) is None:
+            _drop_remaining(session, job_id)
+
+
+def prune_jobs(session: Session) -> int:
+    """Delete a batch of jobs that are past JOB_RETENTION, and return how many there were."""
+    is_old = BulkJob.finished_at < database_now(session) - JOB_RETENTION
+    ids = select(BulkJob.job_id).where(is_old, not_suspended(BulkJob))
+    batch = ids.order_by(BulkJob.finished_at).limit(PRUNE_BATCH_SIZE)
+    return prune_by_id(session, batch, BulkJobItem, BulkJob)
+
+
+def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:
+    return BulkJob.tenant_id == tenant_id, BulkJob.needs_attention == true()
+
+
+def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
+    session.execute(delete(BulkJobItem).where(BulkJobItem.job_id == job_id))
+    session.execute(
+        update(BulkJob).filter_by(job_id=job_id).values(needs_attention=False, **values)
+    )
+
+
+def _audit(
+    session: Session, admin: Administrator, action: Action, job: Any, reason: str | None = None
+) -> None:
+    target = encode_id(Prefix.JOB, job.job_id)
+    admin.record(session, action, target, reason=reason)

@@ -1,0 +1,329 @@
+"""Record and list delivery attempts.
+
+Recording an attempt settles its event and updates the callback's circuit breaker. The event's rows
+are locked before the callback's row.
+
+The attempts that the APIs list never include response bodies. All network failures look the same
+and have no duration. Otherwise anyone who controls a DNS name could use callbacks to scan the
+network. `restante.callbacks.diagnostics` has the details that a tenant admin may see.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, Protocol
+
+import orjson
+from sqlalchemy import Row, false, insert, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.chain import record
+from restante.audit.entries import SERVER, Action
+from restante.callbacks import callbacks
+from restante.callbacks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
+from restante.callbacks.delivery import (
+    Delivery,
+    DeliveryOutcome,
+    DeliveryResult,
+    compute_backoff,
+)
+from restante.callbacks.excerpts import store_excerpt
+from restante.callbacks.registration import prepare_suspension
+from restante.callbacks.scheduler import IDLE_DELAY, CallbackLease
+from restante.errors import NotFound, StaleClaim
+from restante.ids import Prefix, new_id
+from restante.inbox.failures import Failure
+from restante.inbox.failures import FailureOutcome as EventOutcome
+from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
+from restante.inbox.timeline import is_erased
+from restante.instrumentation import EngineMetric, MetricSource, record_metric
+from restante.models.callbacks import Callback, CallbackAttempt
+from restante.permissions.principal import Principal
+from restante.permissions.roles import Permission, role_allows
+from restante.storage.clock import database_now
+from restante.storage.loading import RowLoader, as_public_id
+from restante.storage.pagination import Page, fetch_page
+
+RELEASE_DELAY = timedelta(seconds=1)
+"""The delay of a release. Repeated releases without a delay would quarantine a harmless event."""
+
+_STORED_HEADERS = frozenset({"Content-Type", "Signature-Input", "webhook-id", "webhook-timestamp"})
+"""The other headers are signatures, or derive from content that can be redacted or erased."""
+
+
+class CallbackHealthRow(Protocol):
+    """The failure count, circuit and lease of a locked callback."""
+
+    circuit: str
+    failures: int
+    failing_since: datetime | None
+    rejections: int
+    lease_generation: int
+
+
+def record_attempt(
+    session: Session,
+    lease: CallbackLease,
+    delivery: Delivery,
+    result: DeliveryResult,
+    *,
+    final_concurrency: int | None = None,
+) -> bool:
+    """Record a delivery's result, settle its event, and return whether the lease continues.
+
+    The first failure ends the lease. Other deliveries in flight are still settled, but no longer
+    count against the callback. So an outage during eight parallel deliveries is one failure.
+
+    Args:
+        final_concurrency: If given, end the lease and start the next one with this concurrency.
+    """
+    is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
+    query = select(Callback.__table__).filter_by(callback_id=lease.callback.id)
+    row = session.execute(query.with_for_update()).one()
+    now = database_now(session)
+    is_lease_current = (
+        row.lease_generation == lease.generation and row.status == callbacks.Status.ACTIVE.value
+    )
+    values = _apply_result_to_callback(session, row, lease, result, now) if is_lease_current else {}
+    attempt_id, event_id = new_id(), delivery.event_id
+    insert_attempt(
+        session,
+        attempt_id,
+        row.callback_id,
+        result,
+        event_id=event_id,
+        at=now,
+        attempt=delivery.attempt,
+        next_at=values.get("due_at"),
+    )
+    # An event that was erased during the request must not come back in the response.
+    if not result.outcome.is_success and (
+        event_id is None or (is_settled and not is_erased(session, event_id))
+    ):
+        store_excerpt(session, attempt_id, row.callback_id, result.response_body, event_id=event_id)
+    source = None
+    if delivery.project_id and not result.outcome.is_success:
+        source = MetricSource(delivery.agent.id, delivery.project_id, now)
+    record_metric(session, EngineMetric.CALLBACK_TRIED, result.outcome.value, source=source)
+    if not is_lease_current:
+        return False
+    continues = "due_at" not in values
+    if continues and delivery.event_id is None:
+        values["notified_cursor"] = delivery.cursor
+    if continues and final_concurrency is not None:
+        continues = False
+        values |= {"due_at": now + IDLE_DELAY, "concurrency": final_concurrency}
+    callbacks.update_callback(session, lease.callback.id, **values)
+    return continues
+
+
+def insert_attempt(
+    session: Session, attempt_id: bytes, callback_id: bytes, result: DeliveryResult, **columns: Any
+) -> None:
+    """Store an attempt. `columns` has `at`, `attempt` and any other values that are not in `result`."""
+    headers = {
+        name: value if name in _STORED_HEADERS else None
+        for name, value in result.request_headers.items()
+    }
+    session.execute(
+        insert(CallbackAttempt).values(
+            attempt_id=attempt_id,
+            callback_id=callback_id,
+            outcome=result.outcome.value,
+            status=result.status,
+            duration_ms=round(result.seconds * 1000),
+            cause=result.cause,
+            request_headers=orjson.dumps(headers).decode(),
+            **columns,
+        )
+    )
+
+
+def release_unsent(session: Session, delivery: Delivery) -> None:
+    """Release the event of a delivery that was not sent."""
+    _try_settle(session, delivery, _build_release(delivery))
+
+
+def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle: bool) -> None:
+    """End a lease. The callback is due again immediately, or after one second if it was idle."""
+    now = database_now(session)
+    session.execute(
+        update(Callback)
+        .filter_by(
+            callback_id=lease.callback.id,
+            lease_generation=lease.generation,
+            status=callbacks.Status.ACTIVE.value,
+        )
+        .values(due_at=now + IDLE_DELAY if idle else now, concurrency=concurrency)
+    )
+
+
+def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | None) -> bool:
+    """Apply a settlement, and return whether it took effect. The event is then locked."""
+    if settlement is None:
+        return False
+    try:
+        settle_one(session, delivery.agent, settlement)
+    except (StaleClaim, NotFound):
+        return False  # The receiver or an operator settled it first, or the lease expired.
+    return True
+
+
+def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement | None:
+    """Return the event's settlement, or None if there is no event or the receiver settles it."""
+    if delivery.event_id is None:
+        return None
+    match result.outcome:
+        case DeliveryOutcome.DELIVERED:
+            return Ack(delivery.event_id, delivery.generation)
+        case DeliveryOutcome.ACCEPTED:
+            return None
+        case DeliveryOutcome.REFUSED:
+            failure = Failure(
+                f"callback_{result.status}",
+                f"The webhook endpoint returned HTTP {result.status}.",
+                EventOutcome.FAILED,
+            )
+            return Release(delivery.event_id, delivery.generation, error=failure)
+        case _:
+            return _build_release(delivery)
+
+
+def _build_release(delivery: Delivery) -> Settlement | None:
+    if delivery.event_id is None:
+        return None
+    delay = RELEASE_DELAY.total_seconds()
+    return Release(delivery.event_id, delivery.generation, delay_seconds=delay)
+
+
+def _apply_result_to_callback(
+    session: Session,
+    row: CallbackHealthRow,
+    lease: CallbackLease,
+    result: DeliveryResult,
+    now: datetime,
+) -> dict[str, Any]:
+    """Return the callback's new column values. They include `due_at` if the lease ends."""
+    duration = {"last_duration_ms": round(result.seconds * 1000)}
+    circuit = Circuit(row.circuit)
+    if result.outcome is DeliveryOutcome.GONE:
+        hook, reason = lease.callback, "the endpoint returned 410 Gone"
+        record(
+            session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason
+        )
+        return duration | prepare_suspension(session, hook, reason, now)
+    if result.outcome in (DeliveryOutcome.FAILED, DeliveryOutcome.BLOCKED):
+        # Wait until the released event is claimable again, so that it is sent first.
+        delay = max(compute_backoff(row.failures + 1, result.retry_after), RELEASE_DELAY)
+        return {
+            "failures": row.failures + 1,
+            "failing_since": row.failing_since or now,
+            "circuit": CIRCUIT_TRANSITIONS[circuit, CircuitEvent.FAILED].value,
+            "concurrency": 1,
+            "due_at": now + delay,
+            "lease_generation": row.lease_generation + 1,
+            **duration,
+        }
+    values: dict[str, Any] = {"failures": 0, "failing_since": None, **duration}
+    values["circuit"] = CIRCUIT_TRANSITIONS[circuit, CircuitEvent.ANSWERED].value
+    if result.outcome is DeliveryOutcome.REFUSED:
+        return values | {"rejections": row.rejections + 1}
+    return values | {"rejections": 0, "delivered_at": now}
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryAttempt:
+    """A recorded delivery attempt.
+
+    Attributes:
+        event_id: The delivered event, or None for a notification.
+        status: The HTTP status, or None if there was no response.
+        duration_ms: The duration, or None if there was no response and the cause is hidden.
+        next_at: When the callback was scheduled to be retried.
+        cause: Why there was no response, or None if the reader may not know.
+    """
+
+    attempt_id: str
+    at: datetime
+    event_id: str | None
+    outcome: DeliveryOutcome
+    status: int | None
+    duration_ms: int | None
+    attempt: int
+    next_at: datetime | None
+    is_test: bool
+    cause: callbacks.NetworkCause | None
+
+    @property
+    def succeeded(self) -> bool:
+        """Return whether the receiver responded with 2xx."""
+        return self.outcome.is_success
+
+
+ATTEMPTS = RowLoader(
+    DeliveryAttempt,
+    CallbackAttempt.__table__,
+    attempt_id=as_public_id(CallbackAttempt.attempt_id, Prefix.ATTEMPT),
+    event_id=as_public_id(CallbackAttempt.event_id, Prefix.EVENT),
+)
+
+
+def list_attempts(
+    session: Session,
+    admin: Administrator,
+    public_id: str,
+    *,
+    limit: int,
+    token: str | None = None,
+    with_tests: bool = False,
+) -> Page[DeliveryAttempt]:
+    """Return a page of a callback's retained attempts, newest first.
+
+    Raises NotFound or PageTokenInvalid.
+    """
+    admin.require(Permission.CALLBACKS_READ)
+    hook = callbacks.find_callback(session, admin.tenant_id, public_id)
+    page = _load_page(session, hook, limit=limit, token=token, with_tests=with_tests)
+    return page.map(partial(disclose_attempt, with_cause=may_diagnose(admin, hook)))
+
+
+def list_own_attempts(
+    session: Session, agent: Principal, public_id: str, *, limit: int, token: str | None = None
+) -> Page[DeliveryAttempt]:
+    """Return a page like `list_attempts`, for one of the agent's own callbacks."""
+    hook = callbacks.find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+    page = _load_page(session, hook, limit=limit, token=token, with_tests=False)
+    return page.map(partial(disclose_attempt, with_cause=False))
+
+
+def _load_page(
+    session: Session, hook: callbacks.Callback, *, limit: int, token: str | None, with_tests: bool
+) -> Page[Row[Any]]:
+    list_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
+    query = ATTEMPTS.select().where(CallbackAttempt.callback_id == hook.id)
+    if not with_tests:
+        query = query.where(CallbackAttempt.is_test == false())
+    attempt_id = CallbackAttempt.attempt_id
+    return fetch_page(
+        session, query, list_key, by=attempt_id, limit=limit, token=token, descending=True
+    )
+
+
+def may_diagnose(admin: Administrator, hook: callbacks.Callback) -> bool:
+    """Return whether the caller may see a callback's network errors and response excerpts."""
+    is_admin = admin.role is not None and role_allows(admin.role, Permission.CALLBACKS_DEBUG)
+    return is_admin and hook.is_approved
+
+
+def disclose_attempt(row: Row[Any], *, with_cause: bool) -> DeliveryAttempt:
+    """Return what a reader may see of an attempt. Without `with_cause`, network failures look alike."""
+    attempt = ATTEMPTS.build(row)
+    if attempt.outcome is DeliveryOutcome.BLOCKED:
+        attempt = replace(attempt, outcome=DeliveryOutcome.FAILED)
+    if with_cause:
+        return attempt
+    duration_ms = None if attempt.status is None else attempt.duration_ms
+    return replace(attempt, cause=None, duration_ms=duration_ms)

@@ -1,0 +1,309 @@
+"""Run callback challenges from start to finish.
+
+One transaction counts and commits a challenge. The request is sent with no transaction open, and a
+second transaction records the result. If the process dies in between, the challenge counts as
+unanswered and can be repeated.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import KW_ONLY, dataclass
+
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import AuditContext
+from restante.callbacks import approval, registration
+from restante.callbacks.callbacks import (
+    AddressClass,
+    Callback,
+    CallbackTransition,
+    NetworkCause,
+    Status,
+    VerifiedEndpoint,
+    find_callback,
+    lock_callback,
+)
+from restante.callbacks.challenge import (
+    CHALLENGE_TIMEOUT_SECONDS,
+    Challenge,
+    ChallengeFailure,
+    check_response,
+)
+from restante.callbacks.delivery import DeliveryOutcome, classify_status
+from restante.callbacks.secrets import CallbackSecrets
+from restante.egress.client import Egress, EgressResponse
+from restante.egress.errors import CallFailed, EgressRefused
+from restante.egress.policy import Policy, check_url
+from restante.errors import ChallengeFailed, IdempotencyInFlight
+from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
+from restante.permissions.principal import Principal
+from restante.permissions.roles import Permission
+from restante.semaphore import FairSemaphore, Owner
+from restante.storage.clock import database_now
+from restante.storage.transaction import Database
+
+log = logging.getLogger("restante.callbacks")
+
+UNREACHABLE_SECONDS = 5.5
+"""Every network failure is reported after this time, so that timing does not reveal its cause."""
+MAX_CONCURRENT_CHALLENGES = 32
+"""The limit per process. A running challenge occupies a request, but no database connection."""
+# All network failures share one message, so that a tenant cannot scan the network with challenges.
+_FAILURE_MESSAGES = {
+    ChallengeFailure.UNREACHABLE: "The server could not reach the webhook endpoint. Check its DNS "
+    "records, TLS certificate and firewall.",
+    ChallengeFailure.STATUS: "The webhook endpoint did not return HTTP 200 for the challenge. "
+    "Make sure that the endpoint handles callback_challenge requests without redirecting.",
+    ChallengeFailure.BODY: "The webhook endpoint returned an invalid challenge response. Return a "
+    "JSON object of at most 4 KiB with a challenge_response string.",
+    ChallengeFailure.SIGNATURE: "The webhook endpoint returned the wrong challenge_response. "
+    "Return the HMAC-SHA256 of the challenge in lowercase hex, keyed with the newest secret.",
+}
+
+Sleep = Callable[[float], None]
+
+
+@dataclass(frozen=True, slots=True)
+class RegistrationKey:
+    """A request's Idempotency-Key and the hash of its content."""
+
+    key: str
+    request_hash: bytes
+
+
+@dataclass(eq=False, repr=False)
+class Challenger:
+    """The runner of challenges. Create one per process, and call it with no transaction open."""
+
+    database: Database
+    egress: Egress
+    secrets: CallbackSecrets
+    _: KW_ONLY
+    sleep: Sleep = time.sleep
+    clock: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
+        self._slots = FairSemaphore(MAX_CONCURRENT_CHALLENGES)
+
+    @property
+    def policy(self) -> Policy:
+        """Return the egress policy that URLs are checked against."""
+        return self.egress.policy
+
+    def register(
+        self,
+        agent: Principal,
+        config: registration.CallbackConfig,
+        *,
+        secret: str,
+        audit: AuditContext,
+        key: RegistrationKey | None = None,
+    ) -> tuple[Callback, bool]:
+        """Register a callback and challenge it.
+
+        Returns:
+            The callback, and whether an earlier request with the same idempotency key created it.
+
+        Raises:
+            ChallengeFailed: The challenge failed. The callback exists and can be challenged again.
+            CallbackConflict, RateLimited, ValidationFailed: See `registration.register`.
+        """
+
+        def begin(session: Session) -> Challenge | Callback:
+            if key is not None:
+                stored_id = replay_or_reserve(session, agent, key.key, key.request_hash)
+                if stored_id is not None:
+                    return _replay_registration(session, agent, stored_id)
+            pending = registration.register(
+                session, agent, self.secrets, config, secret=secret, audit=audit
+            )
+            if key is not None:
+                store_result(session, agent, key.key, pending.callback_id.hex())
+            return pending
+
+        with self.acquire_slot(agent.tenant_id, agent.id):
+            pending = self.database.run(begin)
+            if isinstance(pending, Callback):
+                return pending, True
+            return self.finish(agent.tenant_id, pending, audit=audit), False
+
+    def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
+        """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
+        with self.acquire_slot(agent.tenant_id, agent.id):
+            challenge = self.database.run(
+                lambda s: registration.restart_challenge(
+                    s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
+                )
+            )
+            return self.finish(agent.tenant_id, challenge, audit=audit)
+
+    def rechallenge_as_admin(self, admin: Administrator, public_id: str) -> Callback:
+        """Challenge a callback again on behalf of an administrator, like `rechallenge`."""
+
+        def begin(session: Session) -> Challenge:
+            admin.require(Permission.CALLBACKS_WRITE)
+            hook = find_callback(session, admin.tenant_id, public_id)
+            return registration.restart_challenge(
+                session, admin.tenant_id, hook.id, self.secrets, agent_id=None
+            )
+
+        with self.acquire_slot(admin.tenant_id):
+            return self.finish(admin.tenant_id, self.database.run(begin), audit=admin.audit)
+
+    def change(
+        self,
+        agent: Principal,
+        public_id: str,
+        build_config: Callable[[Callback], registration.CallbackConfig],
+        *,
+        audit: AuditContext,
+    ) -> Callback:
+        """Update a callback, and challenge it if needed. Raises the same errors as `rechallenge`.
+
+        Args:
+            build_config: A function from the current callback to its new configuration.
+        """
+
+        def begin(session: Session) -> Challenge | Callback:
+            hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+            pending = registration.change(
+                session, agent, hook.id, self.secrets, build_config(hook), audit=audit
+            )
+            return pending or lock_callback(session, agent.tenant_id, hook.id)
+
+        with self.acquire_slot(agent.tenant_id, agent.id):
+            pending = self.database.run(begin)
+            if isinstance(pending, Callback):
+                return pending
+            return self.finish(agent.tenant_id, pending, audit=audit)
+
+    def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
+        """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
+        started = self.clock()
+        result = self.post(tenant_id, challenge)
+        if result.reason is ChallengeFailure.UNREACHABLE:
+            self.pad_failure_time(started)
+        hook = self.database.run(
+            lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
+        )
+        if hook.challenge_reason is not None:
+            raise _challenge_error(hook)
+        return hook
+
+    def post(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
+        """Send a challenge and check the response."""
+        try:
+            response = self.egress.send(
+                "POST",
+                challenge.url,
+                headers={"Content-Type": "application/json"},
+                body=challenge.body,
+                total_seconds=CHALLENGE_TIMEOUT_SECONDS,
+                tenant_id=tenant_id,
+            )
+        except (EgressRefused, CallFailed) as error:
+            return approval.ChallengeResult(
+                ChallengeFailure.UNREACHABLE,
+                note=describe_egress_error(error),
+                cause=NetworkCause.from_error(error),
+            )
+        reason = check_response(challenge, response)
+        endpoint = (
+            None if reason is not None else describe_endpoint(self.policy, challenge.url, response)
+        )
+        is_down = classify_status(response.status) is DeliveryOutcome.FAILED
+        return approval.ChallengeResult(reason, endpoint, is_down=is_down)
+
+    def activate(
+        self, admin: Administrator, public_id: str, transition: CallbackTransition, *, reason: str
+    ) -> Callback:
+        """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`."""
+        approval.check_reason(reason)
+        hook, needs_change = self.database.run(
+            lambda s: approval.check_decision(s, admin, public_id, transition)
+        )
+        if needs_change:
+            self.check_url(hook.tenant_id, hook.url)
+        return self.database.run(
+            lambda s: approval.apply_decision(
+                s, admin, public_id, transition, reason=reason, url=hook.url
+            )
+        )
+
+    def check_url(self, tenant_id: bytes, url: str) -> None:
+        """Check a URL and its resolved addresses, without sending a request.
+
+        Raises:
+            CallbackRefused: The URL itself is not allowed.
+            ChallengeFailed: The host does not resolve, or its addresses are not allowed.
+        """
+        started = self.clock()
+        registration.check_callback_url(url, self.policy)
+        try:
+            self.egress.check(url, tenant_id=tenant_id)
+        except (EgressRefused, CallFailed) as error:
+            log.info(
+                "The webhook URL is not allowed or could not be resolved.",
+                extra={"verb": "callback_verdict", "detail": describe_egress_error(error)},
+            )
+            self.pad_failure_time(started)
+            reason = ChallengeFailure.UNREACHABLE
+            raise ChallengeFailed(_FAILURE_MESSAGES[reason], reason=reason.value) from None
+
+    def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
+        """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
+        message = "Too many webhook challenges and tests are in progress. Retry in a few seconds."
+        return self._slots.hold(Owner(tenant_id, member), timeout=0, message=message)
+
+    def pad_failure_time(self, started: float) -> None:
+        """Sleep until `UNREACHABLE_SECONDS` after `started`."""
+        self.sleep(max(0.0, started + UNREACHABLE_SECONDS - self.clock()))
+
+
+def describe_egress_error(error: EgressRefused | CallFailed) -> str:
+    """Describe an egress error for the server's operator. Tenants must not see it."""
+    if isinstance(error, EgressRefused):
+        return f"blocked ({error.reason}): {error.note}"
+    return f"failed ({error.cause}): {error.note}"
+
+
+def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> VerifiedEndpoint:
+    """Describe the endpoint that sent a response."""
+    target, certificate = check_url(url, policy), response.certificate
+    allowed = (target.host, target.port) in policy.allowlist.hosts
+    if allowed or policy.allowlist.find_network(response.address) is not None:
+        address = AddressClass.ALLOWED
+    else:
+        versions = {4: AddressClass.PUBLIC_IPV4, 6: AddressClass.PUBLIC_IPV6}
+        address = versions[response.address.version]
+    return VerifiedEndpoint(
+        address,
+        () if certificate is None else certificate.names,
+        None if certificate is None else certificate.expires_at,
+        round(response.seconds * 1000),
+    )
+
+
+def _replay_registration(session: Session, agent: Principal, stored_id: str) -> Callback:
+    """Return the callback that an earlier request with the same idempotency key created."""
+    hook = lock_callback(session, agent.tenant_id, bytes.fromhex(stored_id), agent_id=agent.id)
+    if hook.status is not Status.CHALLENGE_FAILED:
+        return hook
+    ends_at = hook.challenge_ends_at
+    if ends_at is not None and database_now(session) < ends_at:
+        raise IdempotencyInFlight
+    raise _challenge_error(hook)
+
+
+def _challenge_error(hook: Callback) -> ChallengeFailed:
+    reason = hook.challenge_reason or ChallengeFailure.UNREACHABLE.value
+    return ChallengeFailed(
+        f"{_FAILURE_MESSAGES[ChallengeFailure(reason)]} Then retry the challenge.",
+        reason=reason,
+        callback_id=hook.public_id,
+    )

@@ -1,0 +1,221 @@
+"""Work out whether a callback is delivering, from its row and its latest delivery attempts.
+
+Test deliveries are ignored, and so are attempts from before the current URL was approved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from itertools import dropwhile, takewhile
+
+from sqlalchemy import bindparam, select, true
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.callbacks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
+from restante.callbacks.callbacks import Callback, NetworkCause, Status, list_for_review
+from restante.callbacks.scheduler import load_delivery_permissions
+from restante.ids import Prefix, decode_id
+from restante.inbox.rows import select_by_event_id
+from restante.lifecycle import State
+from restante.models.accounts import Client
+from restante.models.callbacks import CallbackAttempt
+from restante.models.inbox import InboxEvent
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now
+from restante.storage.pagination import Page
+
+WINDOW = 50
+"""The number of latest attempts that the success rate covers."""
+
+
+class Condition(StrEnum):
+    """The one-word summary of a callback's health."""
+
+    VERIFYING = "verifying"  # A challenge is in progress, and the callback is not approved.
+    CHALLENGE_FAILED = "challenge_failed"
+    PENDING_APPROVAL = "pending_approval"
+    REJECTED = "rejected"
+    SUSPENDED = "suspended"
+    AGENT_INACTIVE = "agent_inactive"
+    AGENT_PAUSED = "agent_paused"
+    MISSING_SCOPES = "missing_scopes"
+    FAILING = "failing"
+    RESUMED = "resumed"  # The last attempt failed, but that was before a suspension.
+    NEVER_DELIVERED = "never_delivered"
+    HEALTHY = "healthy"
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """The health of a callback, as one reader may see it.
+
+    Attributes:
+        projects: The slugs of the projects that the agent's grants let the callback receive.
+        recent: Up to `WINDOW` attempts, newest first.
+        failures: The latest run of unsuccessful attempts among them.
+        next_retry_at: When the backoff of the callback or of a rejected event ends, if it is
+            failing and that time is in the future.
+        challenge_cause: Why the last challenge got no response, if the reader may know.
+    """
+
+    callback: Callback
+    condition: Condition
+    projects: tuple[str, ...]
+    recent: Sequence[DeliveryAttempt]
+    failures: Sequence[DeliveryAttempt]
+    next_retry_at: datetime | None
+    challenge_cause: NetworkCause | None
+
+    @property
+    def successes(self) -> int:
+        """Return how many of the recent attempts succeeded."""
+        return sum(attempt.succeeded for attempt in self.recent)
+
+
+def load_health(session: Session, admin: Administrator, hooks: Sequence[Callback]) -> list[Health]:
+    """Return the health of each of the tenant's callbacks, reading at most `WINDOW` attempts of each."""
+    admin.require(Permission.CALLBACKS_READ)
+    if not hooks:
+        return []
+    now, agent_ids = database_now(session), {hook.agent_id for hook in hooks}
+    permissions = load_delivery_permissions(session, agent_ids)
+    paused = _find_paused(session, agent_ids)
+    found = []
+    for hook in hooks:
+        is_allowed, granted = may_diagnose(admin, hook), permissions.get(hook.agent_id)
+        projects = () if granted is None else granted.projects(hook.mode, hook.projects)
+        obstacles = {
+            Condition.AGENT_INACTIVE: granted is None,
+            Condition.MISSING_SCOPES: not projects,
+            Condition.AGENT_PAUSED: hook.agent_id in paused,
+        }
+        recent = load_recent_attempts(session, hook, with_cause=is_allowed)
+        failures = latest_failures(recent)
+        condition = _classify(hook, recent, next((c for c in obstacles if obstacles[c]), None), now)
+        is_failing = condition is Condition.FAILING
+        found.append(
+            Health(
+                hook,
+                condition,
+                tuple(project.slug for project in projects),
+                recent,
+                failures,
+                _find_next_retry(session, hook, failures, now) if is_failing else None,
+                hook.challenge_cause if is_allowed else None,
+            )
+        )
+    return found
+
+
+@dataclass(frozen=True, slots=True)
+class UnhealthyCallbacks:
+    """Up to `limit` callbacks of each kind that needs attention, oldest first.
+
+    Attributes:
+        failing: Active callbacks whose last delivery or last challenge failed.
+        challenge_failed: Callbacks that cannot be approved, because their challenge failed.
+    """
+
+    failing: Sequence[Health]
+    challenge_failed: Sequence[Health]
+    limit: int
+
+
+def list_unhealthy(
+    session: Session, admin: Administrator, *, limit: int = 20
+) -> UnhealthyCallbacks:
+    """Return the callbacks that need attention, except those of agents that are not active."""
+
+    def load(page: Page[Callback]) -> list[Health]:
+        conditions = (Condition.FAILING, Condition.CHALLENGE_FAILED)
+        found = load_health(session, admin, page.items)
+        return [health for health in found if health.condition in conditions]
+
+    return UnhealthyCallbacks(
+        load(list_for_review(session, admin, limit=limit, failing=True)),
+        load(list_for_review(session, admin, limit=limit, status=Status.CHALLENGE_FAILED)),
+        limit,
+    )
+
+
+_LATEST_ATTEMPTS = (
+    ATTEMPTS.select()
+    .with_hint(
+        CallbackAttempt,
+        "FORCE INDEX (ix_restante_callback_attempt_callback_id_attempt_id)",
+        "mysql",
+    )
+    .where(CallbackAttempt.callback_id == bindparam("callback"), ~CallbackAttempt.is_test)
+    .order_by(CallbackAttempt.attempt_id.desc())
+    .limit(WINDOW)
+)
+
+
+def load_recent_attempts(
+    session: Session, hook: Callback, *, with_cause: bool = False
+) -> list[DeliveryAttempt]:
+    """Return up to `WINDOW` attempts since the callback was approved, newest first."""
+    if hook.approved_at is None:
+        return []
+    rows = session.execute(_LATEST_ATTEMPTS, {"callback": hook.id})
+    return [
+        disclose_attempt(row, with_cause=with_cause) for row in rows if row.at >= hook.approved_at
+    ]
+
+
+def latest_failures(attempts: Sequence[DeliveryAttempt]) -> list[DeliveryAttempt]:
+    """Return the latest run of unsuccessful attempts. A parallel delivery may have succeeded after it."""
+    from_failure = dropwhile(lambda attempt: attempt.succeeded, attempts)
+    return list(takewhile(lambda attempt: not attempt.succeeded, from_failure))
+
+
+def event_ids_of(attempts: Sequence[DeliveryAttempt]) -> set[bytes]:
+    """Return the ids of the events that these attempts carried."""
+    ids = (decode_id(Prefix.EVENT, attempt.event_id or "") for attempt in attempts)
+    return {event_id for event_id in ids if event_id is not None}
+
+
+def _classify(
+    hook: Callback, recent: Sequence[DeliveryAttempt], obstacle: Condition | None, now: datetime
+) -> Condition:
+    """Return a callback's condition. `obstacle` is a reason why its agent can receive nothing."""
+    if hook.status is Status.CHALLENGE_FAILED:
+        if obstacle is Condition.AGENT_INACTIVE:
+            return obstacle
+        is_running = hook.challenge_ends_at is not None and hook.challenge_ends_at > now
+        return Condition.VERIFYING if is_running else Condition.CHALLENGE_FAILED
+    if hook.status is not Status.ACTIVE:
+        return Condition(hook.status.value)
+    if obstacle is not None:
+        return obstacle
+    if hook.failures or hook.rejections:
+        return Condition.FAILING
+    if hook.challenge_reason is not None:
+        return Condition.CHALLENGE_FAILED
+    if recent and not recent[0].succeeded:
+        return Condition.RESUMED
+    has_delivered = hook.delivered_at is not None and hook.delivered_at >= (hook.approved_at or now)
+    return Condition.HEALTHY if has_delivered else Condition.NEVER_DELIVERED
+
+
+def _find_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
+    query = select(Client.principal_id).where(
+        Client.principal_id.in_(sorted(agent_ids)), Client.paused == true()
+    )
+    return set(session.scalars(query))
+
+
+def _find_next_retry(
+    session: Session, hook: Callback, failures: Sequence[DeliveryAttempt], now: datetime
+) -> datetime | None:
+    times = [hook.next_try_at]
+    if not hook.failures and (event_ids := event_ids_of(failures)):
+        query = select_by_event_id(InboxEvent.not_before).where(
+            InboxEvent.event_id.in_(sorted(event_ids)), InboxEvent.state == State.DELAYED
+        )
+        times += session.scalars(query)
+    return min((at for at in times if at is not None and at > now), default=None)

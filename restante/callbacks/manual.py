@@ -1,0 +1,163 @@
+"""Send a test delivery, or retry a failing callback at once, at a tenant admin's request.
+
+Both are audited and share a rate limit per callback. A test uses the same signatures and egress
+policy as a delivery, but it touches no event and does not change the callback's health.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+import orjson
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Action
+from restante.auth.server_keys import ServerKeys
+from restante.callbacks import callbacks
+from restante.callbacks.attempts import insert_attempt
+from restante.callbacks.circuit_breaker import Circuit
+from restante.callbacks.excerpts import store_excerpt
+from restante.callbacks.health import event_ids_of, latest_failures, load_recent_attempts
+from restante.callbacks.secrets import CallbackSecrets
+from restante.callbacks.sending import send_signed
+from restante.callbacks.signing import WebhookKeys
+from restante.egress.client import Egress
+from restante.errors import CallbackConflict, RateLimited
+from restante.ids import Prefix, PublicIdProperty, encode_id, new_id, parse_id
+from restante.inbox.timers import end_retry_delays
+from restante.models.callbacks import Callback
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now, format_timestamp
+from restante.storage.transaction import Database
+
+BURST = 10
+REFILL_INTERVAL = timedelta(seconds=30)
+"""After a burst of tests and retries, a callback allows one more per interval."""
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedTest:
+    """A test delivery that has been counted and audited, but not sent."""
+
+    callback: callbacks.Callback
+    attempt_id: bytes
+    signer: WebhookKeys = field(repr=False)
+    now: datetime
+
+    message_id = PublicIdProperty(Prefix.ATTEMPT, "attempt_id")
+    """Return the `webhook-id`, which is also the attempt's public id."""
+
+    @property
+    def body(self) -> bytes:
+        """Return the request body. Unlike an event, it has no `event_id`."""
+        return orjson.dumps(
+            {
+                "type": "callback_test",
+                "callback_id": self.callback.public_id,
+                "agent_id": encode_id(Prefix.AGENT, self.callback.agent_id),
+                "timestamp": format_timestamp(self.now),
+            }
+        )
+
+
+def prepare_test(
+    session: Session,
+    admin: Administrator,
+    public_id: str,
+    keys: ServerKeys,
+    secrets: CallbackSecrets,
+) -> PreparedTest:
+    """Count and audit a test delivery. Commit, and then pass the result to `send_test`.
+
+    Raises:
+        NotFound: The callback does not exist.
+        CallbackConflict: The callback is neither active nor suspended.
+        RateLimited: The callback has had too many tests and retries.
+    """
+    admin.require(Permission.CALLBACKS_DEBUG)
+    hook = callbacks.lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
+    if not hook.is_approved:
+        raise CallbackConflict("Only an approved webhook can receive a test delivery.")
+    now = database_now(session)
+    _count_use(session, hook, now)
+    kid, key = keys.get_signing_key(session, now)
+    test = PreparedTest(
+        hook, new_id(), WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)), now
+    )
+    admin.record(session, Action.CALLBACK_TEST, hook.public_id)
+    return test
+
+
+def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
+    """Send a test delivery and record its attempt. Call it with no transaction open.
+
+    Raises:
+        NotFound: The callback was removed in the meantime.
+        CallbackConflict: The callback was changed or rejected before the request was sent.
+    """
+    hook = test.callback
+
+    def check_approval(session: Session) -> None:
+        current = callbacks.find_callback(session, hook.tenant_id, hook.public_id)
+        if not current.is_approved or current.url != hook.url:
+            raise CallbackConflict("The webhook changed before the test delivery was sent.")
+
+    result = send_signed(egress, hook, test, before_send=lambda: database.run(check_approval))
+
+    def store(session: Session) -> None:
+        callbacks.lock_callback(session, hook.tenant_id, hook.id)
+        at = database_now(session)
+        insert_attempt(session, test.attempt_id, hook.id, result, at=at, attempt=1, is_test=True)
+        store_excerpt(session, test.attempt_id, hook.id, result.response_body)
+
+    database.run(store)
+
+
+def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
+    """End the backoff of a callback and of the events that it last failed to deliver.
+
+    Every relay polls for due callbacks, so one of them sends the next delivery within a second or
+    two. A running lease is left alone.
+
+    Returns:
+        Whether anything was waiting. If not, nothing is changed, counted or audited.
+
+    Raises:
+        NotFound: The callback does not exist.
+        CallbackConflict: The callback is not active.
+        RateLimited: The callback has had too many tests and retries.
+    """
+    admin.require(Permission.CALLBACKS_DEBUG)
+    hook = callbacks.find_callback(session, admin.tenant_id, public_id)
+    # Events are locked before the callback.
+    failures = latest_failures(load_recent_attempts(session, hook))
+    requeued = end_retry_delays(session, event_ids_of(failures))
+    hook, now = callbacks.lock_callback(session, admin.tenant_id, hook.id), database_now(session)
+    if hook.status is not callbacks.Status.ACTIVE:
+        raise CallbackConflict("Only an active webhook can be retried.")
+    # No relay holds a lease while the circuit is open. Otherwise, `due_at` can be a lease's expiry.
+    is_waiting = hook.circuit is Circuit.OPEN and (hook.next_try_at or now) > now
+    if not is_waiting and not requeued:
+        return False
+    _count_use(session, hook, now)
+    if is_waiting:
+        callbacks.update_callback(session, hook.id, due_at=now)
+    admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
+    return True
+
+
+def _count_use(session: Session, hook: callbacks.Callback, now: datetime) -> None:
+    """Count a test or a retry against a locked callback's rate limit, or raise RateLimited."""
+    query = select(Callback.manual_limit_resets_at).filter_by(callback_id=hook.id)
+    resets_at: datetime = max(session.scalar(query) or now, now) + REFILL_INTERVAL
+    excess = resets_at - now - BURST * REFILL_INTERVAL
+    if excess > timedelta(0):
+        raise RateLimited(
+            "This webhook has had too many test deliveries and retries.",
+            retry_after_seconds=math.ceil(excess.total_seconds()),
+        )
+    callbacks.update_callback(session, hook.id, manual_limit_resets_at=resets_at)

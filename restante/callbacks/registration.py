@@ -1,0 +1,319 @@
+"""Register, change, suspend and remove callbacks, within the caller's transaction.
+
+An operation that needs a challenge counts it against the host's limit and returns it. The caller
+commits before posting the challenge, and `restante.callbacks.approval` records the result.
+
+A suspension drops no events: undelivered events stay in the inbox for the agent to claim.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+import orjson
+from sqlalchemy import insert, select
+from sqlalchemy.orm import Session
+
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext
+from restante.callbacks import callbacks
+from restante.callbacks.challenge import Challenge, count_challenge, new_challenge
+from restante.callbacks.circuit_breaker import Circuit
+from restante.callbacks.scheduler import load_delivery_permissions
+from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_secrets
+from restante.egress.errors import EgressRefused
+from restante.egress.policy import Policy, check_url
+from restante.egress.url import Target, parse_url
+from restante.errors import CallbackConflict, CallbackRefused
+from restante.ids import Prefix, encode_id, new_id
+from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
+from restante.models.callbacks import Callback, CallbackAttempt
+from restante.permissions.principal import Principal, Project
+from restante.permissions.scopes import ScopeAction
+from restante.storage.clock import database_now, format_timestamp
+from restante.storage.loading import count_rows
+from restante.storage.lookups import lock_principal
+from restante.storage.prune import prune_by_id, retention_cutoff
+from restante.storage.tenant_status import not_suspended
+
+MAX_CALLBACKS = 20
+MAX_IN_FLIGHT = 1_000
+DEFAULT_IN_FLIGHT = 10
+UNSCHEDULED_COLUMNS: dict[str, Any] = {"due_at": None, "challenge_due_at": None}
+RESET_COLUMNS: dict[str, Any] = {
+    "failures": 0,
+    "failing_since": None,
+    "rejections": 0,
+    "circuit": Circuit.CLOSED.value,
+    "concurrency": 1,
+    "last_duration_ms": None,
+    "suspended_at": None,
+}
+"""Column values that clear a callback's failures and restart it at one delivery at a time."""
+
+
+@dataclass(frozen=True, slots=True)
+class CallbackConfig:
+    """A callback's requested configuration. `projects=None` means all with a `callback` grant."""
+
+    target: Target
+    mode: callbacks.CallbackMode
+    projects: tuple[str, ...] | None
+    max_in_flight: int
+
+
+def check_callback_url(url: str, policy: Policy) -> Target:
+    """Parse and normalise a callback URL without resolving it, or raise CallbackRefused."""
+    try:
+        return check_url(url, policy)
+    except EgressRefused as error:
+        raise CallbackRefused from error
+
+
+def register(
+    session: Session,
+    agent: Principal,
+    secrets: CallbackSecrets,
+    config: CallbackConfig,
+    *,
+    secret: str,
+    audit: AuditContext,
+) -> Challenge:
+    """Create a callback and return its first challenge.
+
+    Raises:
+        CallbackConflict: The agent already has `MAX_CALLBACKS` callbacks.
+        RateLimited: The host has reached its limit of challenges.
+        ValidationFailed: The secret is invalid.
+    """
+    check_secret(secret)
+    lock_principal(session, agent.id)
+    not_removed = (
+        Callback.agent_id == agent.id,
+        Callback.status != callbacks.Status.REMOVED.value,
+    )
+    if count_rows(session, select(Callback.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
+        raise CallbackConflict(
+            f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
+        )
+    now, callback_id = database_now(session), new_id()
+    session.execute(
+        insert(Callback).values(
+            callback_id=callback_id,
+            tenant_id=agent.tenant_id,
+            agent_id=agent.id,
+            status=callbacks.Status.CHALLENGE_FAILED.value,
+            created_at=now,
+            changed_at=now,
+            **_config_columns(config),
+        )
+    )
+    secrets.add(session, callback_id, secret, now=now)
+    reason = _describe_config(config)
+    target = encode_id(Prefix.CALLBACK, callback_id)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_REGISTER, target, reason=reason)
+    return _start_challenge(session, callback_id, config.target.url, config.target.host, secret)
+
+
+def restart_challenge(
+    session: Session,
+    tenant_id: bytes,
+    callback_id: bytes,
+    secrets: CallbackSecrets,
+    *,
+    agent_id: bytes | None,
+) -> Challenge:
+    """Start a new challenge for a callback. Raises NotFound, CallbackConflict or RateLimited."""
+    hook = callbacks.lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
+    hook.status_after(callbacks.CallbackTransition.CHALLENGE_PASSED)
+    newest = secrets.load_live(session, callback_id, database_now(session))[0]
+    return _start_challenge(session, callback_id, hook.url, parse_url(hook.url).host, newest)
+
+
+def change(
+    session: Session,
+    agent: Principal,
+    callback_id: bytes,
+    secrets: CallbackSecrets,
+    config: CallbackConfig,
+    *,
+    audit: AuditContext,
+) -> Challenge | None:
+    """Update a callback, and return a new challenge if it must be verified and approved again.
+
+    That is the case if its URL, mode or projects change. Raises NotFound, CallbackConflict or
+    RateLimited.
+    """
+    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    row, requested = _config_columns(config), (config.target.url, config.mode, config.projects)
+    needs_challenge = (hook.url, hook.mode, hook.projects) != requested
+    if not needs_challenge and hook.max_in_flight == config.max_in_flight:
+        return None
+    now = database_now(session)
+    if needs_challenge:
+        row |= {
+            "status": hook.status_after(callbacks.CallbackTransition.CHANGE).value,
+            "status_reason": None,
+            **UNSCHEDULED_COLUMNS,
+        }
+        row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
+        row |= {**RESET_COLUMNS, "notified_cursor": None, "challenge_cause": None}
+    callbacks.update_callback(session, callback_id, changed_at=now, **row)
+    reason = _describe_config(config)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_UPDATE, hook.public_id, reason=reason)
+    if not needs_challenge:
+        return None
+    newest = secrets.load_live(session, callback_id, now)[0]
+    return _start_challenge(session, callback_id, config.target.url, config.target.host, newest)
+
+
+def change_secret(
+    session: Session,
+    agent: Principal,
+    callback_id: bytes,
+    secrets: CallbackSecrets,
+    *,
+    secret: str,
+    audit: AuditContext,
+) -> datetime:
+    """Add a secret and return the time. The previous one signs for another day. Raises NotFound."""
+    check_secret(secret)
+    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    now = database_now(session)
+    secrets.add(session, callback_id, secret, now=now)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_SECRET, hook.public_id)
+    return now
+
+
+def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> None:
+    """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
+    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    now = database_now(session)
+    callbacks.update_callback(
+        session,
+        callback_id,
+        status=hook.status_after(callbacks.CallbackTransition.REMOVE).value,
+        changed_at=now,
+        removed_at=now,
+        challenge_id=None,
+        lease_generation=Callback.lease_generation + 1,
+        **UNSCHEDULED_COLUMNS,
+    )
+    delete_secrets(session, callback_id)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_REMOVE, hook.public_id)
+
+
+def describe_url_error(error: CallbackRefused) -> str:
+    """Return the rule that rejected a URL, for the audit log. The client must not see it."""
+    cause = error.__cause__
+    return (
+        f"the URL is not allowed ({cause.reason})"
+        if isinstance(cause, EgressRefused)
+        else "the URL is not allowed"
+    )
+
+
+def _start_challenge(
+    session: Session, callback_id: bytes, url: str, host: str, secret: str
+) -> Challenge:
+    """Count a new challenge against the host's limit, and make it the callback's only valid one."""
+    now = database_now(session)
+    challenge = new_challenge(callback_id, url=url, secret=secret, now=now)
+    count_challenge(session, host, callback_id=callback_id, challenge_id=challenge.id)
+    callbacks.update_callback(
+        session, callback_id, challenge_id=challenge.id, challenge_ends_at=challenge.ends_at
+    )
+    return challenge
+
+
+def _config_columns(config: CallbackConfig) -> dict[str, Any]:
+    return {
+        "url": config.target.url,
+        "mode": config.mode.value,
+        "projects": None if config.projects is None else json.dumps(config.projects),
+        "max_in_flight": config.max_in_flight,
+    }
+
+
+def prune_callbacks(session: Session) -> int:
+    """Delete up to 100 callbacks that were removed before the retention period. Return how many."""
+    cutoff = retention_cutoff(session)
+    # The attempts can be many, so the callback waits until their own pruning has caught up.
+    has_attempts = select(CallbackAttempt.attempt_id).where(
+        CallbackAttempt.callback_id == Callback.callback_id
+    )
+    ids = select(Callback.callback_id).where(
+        Callback.removed_at < cutoff, not_suspended(Callback), ~has_attempts.exists()
+    )
+    return prune_by_id(session, ids.order_by(Callback.removed_at).limit(100), Callback)
+
+
+def _describe_config(config: CallbackConfig) -> str:
+    """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
+    return f"mode {config.mode}, host {config.target.authority}"
+
+
+SUSPENDED_EVENT_TYPE = "callback_suspended"
+
+
+def prepare_suspension(
+    session: Session, hook: callbacks.Callback, reason: str, now: datetime
+) -> dict[str, Any]:
+    """Notify the agent of a suspension, and return the column values that suspend the callback.
+
+    The agent gets an event in the same transaction, if it is active and may read or claim in a
+    project.
+    """
+    project = _choose_notice_project(session, hook)
+    if project is not None:
+        _append_suspension_event(session, hook, project, reason, now)
+    return {
+        "status": callbacks.Status.SUSPENDED.value,
+        "status_reason": reason,
+        "suspended_at": now,
+        "changed_at": now,
+        **UNSCHEDULED_COLUMNS,
+    }
+
+
+def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Project | None:
+    """Choose a project that the agent can read, preferring the callback's own projects."""
+    permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
+    if permissions is None:
+        return None
+    verbs = (ScopeAction.CLAIM, ScopeAction.READ)
+    readable = {p.slug: p for verb in verbs for p in permissions.agent.allowed_projects(verb)}
+    slugs = sorted(readable, key=lambda slug: (slug not in (hook.projects or readable), slug))
+    return readable[slugs[0]] if slugs else None
+
+
+def _append_suspension_event(
+    session: Session, hook: callbacks.Callback, project: Project, reason: str, now: datetime
+) -> None:
+    envelope = {
+        "project": project.slug,
+        "type": SUSPENDED_EVENT_TYPE,
+        "priority": 0,
+        "correlation_id": None,
+        "causation_id": None,
+        "hops": 0,
+        "reply_to": None,
+        "ordering_key": None,
+        "producer": SERVER_PRODUCER,
+        "created_at": format_timestamp(now),
+        "corrects": None,
+        "traceparent": None,
+    }
+    payload = {
+        "type": SUSPENDED_EVENT_TYPE,
+        "callback_id": hook.public_id,
+        "mode": hook.mode,
+        "reason": reason,
+        "at": format_timestamp(now),
+    }
+    body = orjson.dumps(payload)
+    event = build_server_event(session, hook.agent_id, project.id, envelope, body, now)
+    append_before_commit(session, event)

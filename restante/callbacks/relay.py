@@ -1,0 +1,277 @@
+"""The relay, which delivers webhooks and periodically challenges active callbacks again.
+
+Any number of relays can share the work, because they coordinate through the callback rows. The code
+that creates a relay can supply a tracing hook for deliveries.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from typing import Protocol, TypeVar
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante.audit.entries import SERVER
+from restante.auth.server_keys import ServerKeys
+from restante.callbacks import scheduler
+from restante.callbacks.approval import CHALLENGE_RETRY_DELAY, record_challenge
+from restante.callbacks.attempts import end_lease, record_attempt, release_unsent
+from restante.callbacks.challenger import Challenger
+from restante.callbacks.circuit_breaker import next_concurrency
+from restante.callbacks.delivery import (
+    Delivery,
+    DeliveryBatch,
+    DeliveryResult,
+    LeaseEnded,
+    prepare_batch,
+)
+from restante.callbacks.registration import restart_challenge
+from restante.callbacks.secrets import CallbackSecrets
+from restante.callbacks.sending import send_signed
+from restante.egress.client import Egress
+from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
+from restante.models.callbacks import Callback
+from restante.semaphore import FairSemaphore, Owner
+from restante.storage.clock import database_now
+from restante.storage.tenant_status import not_suspended
+from restante.storage.transaction import Database
+
+
+class DeliverySpan(Protocol):
+    """The trace span of a delivery. `traceparent` is the W3C Trace Context header to send, if any."""
+
+    traceparent: str | None
+
+    def record_result(self, result: DeliveryResult) -> None:
+        """Record the result. This is not called if the request was not sent."""
+
+
+Tracing = Callable[[scheduler.CallbackLease, Delivery], AbstractContextManager[DeliverySpan]]
+
+
+class NullSpan:
+    """A span that records nothing and passes on the event's `traceparent`."""
+
+    def __init__(self, traceparent: str | None) -> None:
+        self.traceparent = traceparent
+
+    def record_result(self, result: DeliveryResult) -> None:
+        """Ignore the result."""
+
+
+@contextmanager
+def untraced(lease: scheduler.CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]:
+    """Yield a span that records nothing. This is the default tracing hook."""
+    yield NullSpan(delivery.traceparent)
+
+
+log = logging.getLogger("restante.callbacks")
+
+MAX_DELIVERIES_PER_LEASE = 50
+MAX_CLAIMING_SECONDS = 10.0
+"""After this time a lease claims no more events, because other callbacks may need its slot."""
+DATABASE_RETRY_SECONDS = 15.0
+"""How long to retry a busy database before and after a delivery. A lease is four times as long."""
+MAX_TRANSACTIONS = 4
+"""The limit on concurrent transactions, which leaves database connections for other work."""
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class LeaseProgress:
+    """Whether the lease continues after a delivery, and how long the receiver took."""
+
+    continues: bool
+    seconds: float
+
+
+ParallelMap = Callable[
+    [Callable[[Delivery], LeaseProgress], Sequence[Delivery]], Iterable[LeaseProgress]
+]
+"""A function that runs the deliveries of a batch. The built-in `map` runs them sequentially."""
+
+
+@dataclass(eq=False, repr=False)
+class Relay:
+    """The sender of webhooks. Create one per process, and call it with no transaction open."""
+
+    database: Database
+    egress: Egress
+    secrets: CallbackSecrets
+    keys: ServerKeys
+    _: KW_ONLY
+    map_parallel: ParallelMap = map
+    tracing: Tracing = untraced
+    clock: Callable[[], float] = time.monotonic
+    sleep: Callable[[float], None] = time.sleep
+
+    def __post_init__(self) -> None:
+        self._transaction_slots = FairSemaphore(MAX_TRANSACTIONS)
+        self._challenger = Challenger(self.database, self.egress, self.secrets)
+
+    def acquire_leases(self, capacity: scheduler.Capacity) -> scheduler.AcquiredLeases:
+        """Lease as many due callbacks as `capacity` allows."""
+        return self._run(lambda s: scheduler.lease_callbacks(s, capacity))
+
+    def run_lease(self, lease: scheduler.CallbackLease) -> int:
+        """Send a leased callback's deliveries, and return how many were sent.
+
+        Stops when nothing is left, a delivery fails, or the lease reaches its limit of time or
+        deliveries.
+        """
+        started, sent, concurrency = self.clock(), 0, lease.concurrency
+        while sent < MAX_DELIVERIES_PER_LEASE and self.clock() - started < MAX_CLAIMING_SECONDS:
+            try:
+                batch = self._prepare(lease, concurrency)
+            except LeaseEnded:
+                log.info(
+                    "The relay stopped delivering because it no longer holds the webhook's lease.",
+                    extra={"verb": "callback_turn_over", "callback": lease.callback.public_id},
+                )
+                return sent
+            if not batch.deliveries:
+                break
+            # Recording this delivery also ends the lease.
+            is_final = batch.is_last and len(batch.deliveries) == 1
+            deliver = partial(
+                self._deliver, lease, final_concurrency=concurrency if is_final else None
+            )
+            reports = list(self.map_parallel(deliver, batch.deliveries))
+            sent += len(reports)
+            if not all(report.continues for report in reports):
+                return sent
+            if len(reports) == concurrency:
+                slowest = max(report.seconds for report in reports)
+                limit = lease.callback.max_in_flight
+                concurrency = next_concurrency(concurrency, slowest_seconds=slowest, limit=limit)
+            if batch.is_last:
+                break
+        else:
+            self._end_lease(lease, concurrency, idle=False)
+            return sent
+        self._end_lease(lease, concurrency, idle=True)
+        return sent
+
+    def abandon_lease(self, lease: scheduler.CallbackLease) -> None:
+        """End a lease after an error, so that the callback is due in one second and not at its expiry."""
+        self._end_lease(lease, 1, idle=True)
+
+    def post(self, lease: scheduler.CallbackLease, delivery: Delivery) -> DeliveryResult:
+        """Send one delivery. The egress policy checks the URL every time. Raises LeaseEnded."""
+        with self.tracing(lease, delivery) as span:
+            result = send_signed(
+                self.egress,
+                lease.callback,
+                delivery,
+                carries_event=delivery.event_id is not None,
+                traceparent=span.traceparent,
+                before_send=partial(self._check_lease, lease),
+                clock=self.clock,
+            )
+            span.record_result(result)
+        return result
+
+    def challenge_due(self, *, limit: int) -> int:
+        """Challenge up to `limit` active callbacks that are due, and return how many were challenged.
+
+        If any of them raises an error, the first error is raised after all have been tried.
+        """
+        due = self._run(lambda s: _take_due_challenges(s, limit))
+        count = 0
+        first_error: Exception | None = None
+        for tenant_id, callback_id in due:
+            try:
+                count += self._challenge(tenant_id, callback_id)
+            except Exception as error:  # noqa: BLE001 - Raised after the other callbacks are done.
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
+        return count
+
+    def _challenge(self, tenant_id: bytes, callback_id: bytes) -> bool:
+        """Challenge one callback, and return whether a challenge was sent."""
+        try:
+            challenge = self.database.run(
+                lambda s: restart_challenge(s, tenant_id, callback_id, self.secrets, agent_id=None)
+            )
+        except (RateLimited, NotFound, CallbackConflict):
+            return False  # The challenge is due again in 15 minutes.
+        result = self._challenger.post(tenant_id, challenge)
+        with suppress(NotFound, CallbackConflict):
+            self.database.run(
+                lambda s: record_challenge(s, tenant_id, challenge, result, audit=SERVER)
+            )
+        return True
+
+    def _prepare(self, lease: scheduler.CallbackLease, limit: int) -> DeliveryBatch:
+        return self._run_with_retry(
+            lease, lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit)
+        )
+
+    def _check_lease(self, lease: scheduler.CallbackLease) -> None:
+        """Raise LeaseEnded if the lease has ended. Runs after connecting, before any byte is sent."""
+        if not self._run_with_retry(lease, lambda s: scheduler.is_current(s, lease)):
+            raise LeaseEnded
+
+    def _deliver(
+        self, lease: scheduler.CallbackLease, delivery: Delivery, *, final_concurrency: int | None
+    ) -> LeaseProgress:
+        try:
+            result = self.post(lease, delivery)
+        except Exception as error:
+            self._run_with_retry(lease, lambda s: release_unsent(s, delivery))
+            if not isinstance(error, LeaseEnded):
+                raise  # The relay still holds the lease, and the caller must abandon it.
+            return LeaseProgress(continues=False, seconds=0.0)
+        continues = self._run_with_retry(
+            lease,
+            lambda s: record_attempt(
+                s, lease, delivery, result, final_concurrency=final_concurrency
+            ),
+        )
+        return LeaseProgress(continues=continues, seconds=result.seconds)
+
+    def _end_lease(self, lease: scheduler.CallbackLease, concurrency: int, *, idle: bool) -> None:
+        self._run_with_retry(
+            lease, lambda s: end_lease(s, lease, concurrency=concurrency, idle=idle)
+        )
+
+    def _run_with_retry(self, lease: scheduler.CallbackLease, work: Callable[[Session], T]) -> T:
+        """Run a transaction, retrying a busy database, because an unrecorded delivery is sent again."""
+        started = self.clock()
+        while True:
+            try:
+                return self._run(work, lease.tenant_id)
+            except Overloaded:
+                if self.clock() - started >= DATABASE_RETRY_SECONDS:
+                    raise
+                self.sleep(random.uniform(0.1, 1.0))  # noqa: S311 - Jitter needs no secure randomness.
+
+    def _run(self, work: Callable[[Session], T], tenant_id: bytes = b"") -> T:
+        owner, message = Owner(tenant_id, None), "All of the relay's transactions are in use."
+        with self._transaction_slots.hold(owner, timeout=DATABASE_RETRY_SECONDS, message=message):
+            return self.database.run(work, delivery=True)
+
+
+def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, bytes]]:
+    """Return the tenant and callback ids of due challenges, and postpone them for other relays."""
+    now = database_now(session)
+    rows = session.execute(
+        select(Callback.tenant_id, Callback.callback_id)
+        .where(Callback.challenge_due_at <= now, not_suspended(Callback))
+        .order_by(Callback.challenge_due_at)
+        .limit(limit)
+        .with_for_update(skip_locked=True)
+    ).all()
+    if rows:
+        is_taken = Callback.callback_id.in_([row.callback_id for row in rows])
+        postpone = update(Callback).values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
+        session.execute(postpone.where(is_taken))
+    return [(row.tenant_id, row.callback_id) for row in rows]

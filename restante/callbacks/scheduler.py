@@ -1,0 +1,324 @@
+"""Find the callbacks that have something to send, and lease them to a relay.
+
+A lease is a generation number in the callback's row. Its holder may send until another relay takes
+the next lease, a delivery fails, or an administrator or the agent changes the callback.
+
+A relay has a fixed number of slots for leases. Degraded receivers and single tenants can each use
+only some of them, so neither can starve the others.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any, Protocol, TypeVar
+
+from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
+
+from restante import models
+from restante.accounts.projects import load_projects
+from restante.callbacks import circuit_breaker
+from restante.callbacks.callbacks import CALLBACKS, Callback, CallbackMode, Status, select_callbacks
+from restante.models.accounts import Client, GrantedScope
+from restante.notifications.tailer import SweepResult, sweep_inboxes
+from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
+from restante.permissions.token_scopes import effective_scopes
+from restante.storage.clock import database_now
+from restante.storage.tenant_status import not_suspended
+
+MAX_LEASES = 64
+MAX_DEGRADED_LEASES = 16
+MAX_TENANT_LEASES = 32
+
+
+class LeaseCandidate(Protocol):
+    """A callback that needs or occupies a slot."""
+
+    @property
+    def tenant_id(self) -> bytes:
+        """Return the id of the callback's tenant."""
+
+    @property
+    def degraded(self) -> bool:
+        """Return whether the receiver is failing or slow."""
+
+
+T = TypeVar("T", bound=LeaseCandidate)
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    """A relay's remaining capacity.
+
+    Attributes:
+        free: The number of leases that can start now.
+        free_degraded: How many of those may go to degraded receivers.
+        by_tenant: The number of running leases, by tenant id.
+    """
+
+    free: int = MAX_LEASES
+    free_degraded: int = MAX_DEGRADED_LEASES
+    by_tenant: Mapping[bytes, int] = field(default_factory=dict)
+
+    @classmethod
+    def from_running(cls, running: Iterable[LeaseCandidate]) -> Capacity:
+        """Return the capacity that the running leases leave."""
+        leases = list(running)
+        return cls(
+            MAX_LEASES - len(leases),
+            MAX_DEGRADED_LEASES - sum(lease.degraded for lease in leases),
+            Counter(lease.tenant_id for lease in leases),
+        )
+
+    def choose(self, candidates: Sequence[T]) -> tuple[list[T], list[T]]:
+        """Choose the candidates to lease now, taking tenants in round-robin order.
+
+        Returns:
+            The chosen candidates, and those over the share of their tenant or of degraded
+            receivers. The rest keep their position in the queue.
+        """
+        chosen: list[T] = []
+        over_share: list[T] = []
+        free_degraded = self.free_degraded
+        for lease in self._round_robin(candidates):
+            running = self.by_tenant.get(lease.tenant_id, 0)
+            tenant_total = running + sum(other.tenant_id == lease.tenant_id for other in chosen)
+            if tenant_total >= MAX_TENANT_LEASES or (lease.degraded and free_degraded <= 0):
+                over_share.append(lease)
+            elif len(chosen) < self.free:
+                chosen.append(lease)
+                free_degraded -= lease.degraded
+        return chosen, over_share
+
+    def _round_robin(self, candidates: Sequence[T]) -> list[T]:
+        """Order candidates round-robin by tenant. Tenants with running leases come later."""
+        counts = dict(self.by_tenant)
+        ranked = []
+        for lease in candidates:
+            rank = counts[lease.tenant_id] = counts.get(lease.tenant_id, 0) + 1
+            ranked.append((rank, lease))
+        return [lease for _, lease in sorted(ranked, key=lambda pair: pair[0])]
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryPermissions:
+    """What an active agent's callbacks may receive. It follows from the grants, not from a token."""
+
+    agent: Principal
+
+    def projects(self, mode: CallbackMode, slugs: Collection[str] | None) -> tuple[Project, ...]:
+        """Return the projects whose events a callback may receive or be notified of."""
+        verbs = (
+            (ScopeAction.CLAIM,)
+            if mode is CallbackMode.DELIVER
+            else (ScopeAction.READ, ScopeAction.CLAIM)
+        )
+        reachable = {project for verb in verbs for project in self.agent.allowed_projects(verb)}
+        return tuple(
+            project
+            for project in self.agent.allowed_projects(ScopeAction.CALLBACK)
+            if project in reachable and (slugs is None or project.slug in slugs)
+        )
+
+
+def load_delivery_permissions(
+    session: Session, agent_ids: Collection[bytes]
+) -> dict[bytes, DeliveryPermissions]:
+    """Return the delivery permissions by agent id, leaving out agents that are not active."""
+    if not agent_ids:
+        return {}
+    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
+    values = {"ids": sorted(agent_ids)}
+    for row in session.execute(_GRANTS, values):
+        if (parsed := parse_scope(row.scope)) is not None:
+            grants[row.principal_id].add(parsed)
+    rows = session.execute(_ACTIVE_AGENTS, values).all()
+    projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
+    return {
+        row.principal_id: DeliveryPermissions(
+            Principal(
+                row.tenant_id,
+                PrincipalKind.AGENT,
+                row.principal_id,
+                row.name,
+                effective_scopes(
+                    [
+                        ProjectScope(slug, verb)
+                        for slug in projects[row.tenant_id]
+                        for verb in (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
+                    ],
+                    grants=grants[row.principal_id],
+                    slugs=projects[row.tenant_id].keys(),
+                ),
+                projects[row.tenant_id],
+                answered_by_people=bool(row.answered_by_people),
+            )
+        )
+        for row in rows
+    }
+
+
+LEASE_DURATION = timedelta(seconds=60)
+"""How long a relay has a callback to itself. If the relay dies, another takes over after this."""
+IDLE_DELAY = timedelta(seconds=1)
+UNAUTHORIZED_DELAY = timedelta(seconds=30)
+RENOTIFY_INTERVAL = timedelta(seconds=60)
+"""How long after the last notification a `notify` callback is reminded of claimable events."""
+SCAN_LIMIT = 200
+
+
+@dataclass(frozen=True, slots=True)
+class CallbackLease:
+    """A relay's lease on a callback that has something to send.
+
+    Attributes:
+        generation: The lease's number, which matches the row's `lease_generation` while it is
+            current.
+        head: The inbox's highest sequence number when the lease was taken.
+        concurrency: The number of parallel deliveries to start with.
+        degraded: Whether the receiver is failing or slow.
+    """
+
+    callback: Callback
+    generation: int
+    head: int
+    concurrency: int
+    circuit: circuit_breaker.Circuit
+    degraded: bool
+
+    @property
+    def tenant_id(self) -> bytes:
+        """Return the id of the callback's tenant."""
+        return self.callback.tenant_id
+
+
+@dataclass(frozen=True, slots=True)
+class AcquiredLeases:
+    """The leases that were acquired.
+
+    Attributes:
+        has_more: Whether more callbacks may be due.
+    """
+
+    leases: list[CallbackLease]
+    has_more: bool
+
+
+def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
+    """Lease due callbacks as far as `capacity` allows."""
+    now = database_now(session)
+    ids = session.scalars(_LOCK_DUE, {"now": now, "limit": SCAN_LIMIT}).all()
+    if not ids:
+        return AcquiredLeases([], has_more=False)
+    due = [CALLBACKS.build(row) for row in session.execute(_CALLBACKS_BY_ID, {"ids": ids})]
+    permissions = load_delivery_permissions(session, {hook.agent_id for hook in due})
+    pairs = {
+        (hook.agent_id, project.id)
+        for hook in due
+        for project in _allowed_projects(permissions.get(hook.agent_id), hook)
+    }
+    backlogs = sweep_inboxes(session, pairs)
+    idle, unauthorized, candidates = [], [], []
+    for hook in due:
+        projects = _allowed_projects(permissions.get(hook.agent_id), hook)
+        hook_backlogs = [
+            backlogs[hook.agent_id, p.id] for p in projects if (hook.agent_id, p.id) in backlogs
+        ]
+        if not hook_backlogs:
+            unauthorized.append(hook.id)
+        elif _has_work(hook, hook_backlogs, now):
+            candidates.append(_build_lease(hook, hook_backlogs[0].head))
+        elif len(ids) == SCAN_LIMIT:  # Otherwise it blocks no other, so save the write.
+            idle.append(hook.id)
+    chosen, over_share = capacity.choose(candidates)
+    # Postpone callbacks that are over their share, so that they do not block the queue.
+    _set_due(session, idle + [lease.callback.id for lease in over_share], now + IDLE_DELAY)
+    _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
+    for circuit in circuit_breaker.Circuit:
+        in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
+        values = {
+            "lease_generation": models.callbacks.Callback.lease_generation + 1,
+            "circuit": circuit.value,
+        }
+        _set_due(session, in_state, now + LEASE_DURATION, **values)
+    has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
+    return AcquiredLeases(chosen, has_more)
+
+
+def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
+    """Return whether the callback is still active and the lease is still its latest."""
+    query = select(models.callbacks.Callback.lease_generation).where(
+        models.callbacks.Callback.callback_id == lease.callback.id,
+        models.callbacks.Callback.status == Status.ACTIVE.value,
+        not_suspended(models.callbacks.Callback),
+    )
+    generation = session.scalar(query.with_for_update() if locked else query)
+    return generation == lease.generation
+
+
+def _build_lease(hook: Callback, head: int) -> CallbackLease:
+    last_seconds = None if hook.last_duration_ms is None else hook.last_duration_ms / 1000
+    degraded = circuit_breaker.is_degraded(hook.circuit, last_seconds)
+    return CallbackLease(
+        hook,
+        hook.lease_generation + 1,
+        head,
+        hook.concurrency,
+        circuit_breaker.CIRCUIT_TRANSITIONS[hook.circuit, circuit_breaker.CircuitEvent.LEASED],
+        degraded,
+    )
+
+
+def _allowed_projects(permissions: DeliveryPermissions | None, hook: Callback) -> tuple[Any, ...]:
+    return () if permissions is None else permissions.projects(hook.mode, hook.projects)
+
+
+def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) -> bool:
+    if not any(backlog.has_work for backlog in backlogs):
+        return False
+    if hook.mode is CallbackMode.DELIVER:
+        return True
+    notified = hook.notified_cursor
+    newer = notified is None or backlogs[0].head > notified
+    return newer or hook.delivered_at is None or hook.delivered_at <= now - RENOTIFY_INTERVAL
+
+
+def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:
+    if ids:
+        session.execute(
+            update(models.callbacks.Callback)
+            .where(
+                models.callbacks.Callback.callback_id.in_(ids),
+                models.callbacks.Callback.status == Status.ACTIVE.value,
+            )
+            .values(due_at=due_at, **values)
+        )
+
+
+# These run every second while a callback is active, so they are built only once.
+_IDS: Any = bindparam("ids", expanding=True)
+_LOCK_DUE = (
+    select(models.callbacks.Callback.callback_id)
+    .where(
+        models.callbacks.Callback.due_at <= bindparam("now"),
+        not_suspended(models.callbacks.Callback),
+    )
+    .order_by(models.callbacks.Callback.due_at)
+    .limit(bindparam("limit"))
+    .with_for_update(skip_locked=True)
+)
+_CALLBACKS_BY_ID = (
+    select_callbacks()
+    .where(models.callbacks.Callback.callback_id.in_(_IDS))
+    .order_by(models.callbacks.Callback.due_at)
+)
+_GRANTS = select(GrantedScope.principal_id, GrantedScope.scope).where(
+    GrantedScope.principal_id.in_(_IDS)
+)
+_ACTIVE_AGENTS = select(
+    Client.principal_id, Client.tenant_id, Client.name, Client.answered_by_people
+).where(Client.principal_id.in_(_IDS), Client.status == "active")

@@ -1,0 +1,152 @@
+"""Validate, store and rotate the secrets with which webhooks are signed.
+
+Secrets are stored encrypted. After a rotation, the previous secret also signs for 24 hours.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets as randomness
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from hashlib import sha256
+
+from sqlalchemy import delete, insert, or_, select, update
+from sqlalchemy.orm import Session
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import Action
+from restante.callbacks.callbacks import lock_callback
+from restante.crypto import Encryptor
+from restante.errors import ValidationFailed
+from restante.ids import Prefix, encode_id, new_id, parse_id
+from restante.models.callbacks import CallbackSecret
+from restante.permissions.roles import Permission
+from restante.storage.clock import database_now
+
+PREFIX = "whsec_"
+MIN_SECRET_BYTES = 32
+MIN_KEY_BYTES = 24  # Standard Webhooks sets this minimum for `whsec_` secrets.
+MAX_SECRET_LENGTH = 512
+
+
+def decode_key(secret: str) -> bytes:
+    """Return a secret's HMAC key: the Base64-decoded text after `whsec_`, or else its UTF-8 bytes.
+
+    Raises ValueError if the text after `whsec_` is not Base64.
+    """
+    if not secret.startswith(PREFIX):
+        return secret.encode()
+    return b64decode(secret.removeprefix(PREFIX), validate=True)
+
+
+def check_secret(secret: str) -> str:
+    """Return `secret`, or raise ValidationFailed if its length or encoding is invalid."""
+    if len(secret) > MAX_SECRET_LENGTH:
+        raise _invalid_secret(f"must be at most {MAX_SECRET_LENGTH} characters long")
+    if len(secret.encode()) < MIN_SECRET_BYTES:
+        raise _invalid_secret(
+            f"must be at least {MIN_SECRET_BYTES} bytes long. Generate a secret with `openssl "
+            "rand -hex 32`"
+        )
+    try:
+        key = decode_key(secret)
+    except ValueError:
+        raise _invalid_secret("must be valid base64 after the whsec_ prefix") from None
+    if secret.startswith(PREFIX) and len(key) < MIN_KEY_BYTES:
+        raise _invalid_secret(
+            f"must decode to at least {MIN_KEY_BYTES} bytes after the whsec_ prefix"
+        )
+    return secret
+
+
+def compute_challenge_response(secret: str, challenge: str) -> str:
+    """Return the expected response to a challenge: HMAC-SHA256 in lowercase hex."""
+    return hmac.new(decode_key(secret), challenge.encode(), sha256).hexdigest()
+
+
+def _invalid_secret(detail: str) -> ValidationFailed:
+    return ValidationFailed.at("/secret", detail)
+
+
+ENCRYPTION_PURPOSE = "callback-secrets"
+ROTATION_OVERLAP = timedelta(hours=24)
+"""How long the previous secret keeps signing after a rotation."""
+
+
+class CallbackSecrets:
+    """The store for callback secrets, which encrypts them with the server's `secret_keys`."""
+
+    def __init__(self, secret_keys: Sequence[str]) -> None:
+        self._encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
+
+    def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
+        """Store a new secret. The previous one signs for another day, and older ones are deleted."""
+        secret_id = new_id()
+        of_callback = CallbackSecret.callback_id == callback_id
+        session.execute(
+            delete(CallbackSecret).where(of_callback, CallbackSecret.signs_until.is_not(None))
+        )
+        session.execute(
+            update(CallbackSecret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
+        )
+        session.execute(
+            insert(CallbackSecret).values(
+                secret_id=secret_id,
+                callback_id=callback_id,
+                secret_encrypted=self._encryptor.encrypt(
+                    secret.encode(), encryption_context(secret_id)
+                ),
+                created_at=now,
+            )
+        )
+
+    def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
+        """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
+        rows = session.execute(
+            select(CallbackSecret.secret_id, CallbackSecret.secret_encrypted)
+            .where(
+                CallbackSecret.callback_id == callback_id,
+                or_(CallbackSecret.signs_until.is_(None), CallbackSecret.signs_until > now),
+            )
+            .order_by(CallbackSecret.signs_until.is_not(None), CallbackSecret.secret_id.desc())
+        )
+        return [
+            self._encryptor.decrypt(
+                row.secret_encrypted, encryption_context(row.secret_id)
+            ).decode()
+            for row in rows
+        ]
+
+
+def delete_secrets(session: Session, callback_id: bytes) -> None:
+    """Delete all of a callback's secrets."""
+    session.execute(delete(CallbackSecret).where(CallbackSecret.callback_id == callback_id))
+
+
+def encryption_context(secret_id: bytes) -> str:
+    """Return the associated data that binds a secret's ciphertext to its row."""
+    return encode_id(Prefix.KEY, secret_id)
+
+
+KEY_BYTES = 32
+
+
+def rotate_secret(
+    session: Session, admin: Administrator, public_id: str, secrets: CallbackSecrets
+) -> tuple[str, datetime]:
+    """Generate a new secret in the Standard Webhooks format, or raise NotFound.
+
+    From now on, the receiver must answer challenges with the new secret.
+
+    Returns:
+        The secret, which is shown only once, and the time until which the previous one also signs.
+    """
+    admin.require(Permission.CALLBACKS_WRITE)
+    hook = lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
+    secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
+    now = database_now(session)
+    secrets.add(session, hook.id, secret, now=now)
+    admin.record(session, Action.CALLBACK_SECRET, hook.public_id)
+    return secret, now + ROTATION_OVERLAP

@@ -1,0 +1,147 @@
+"""Test the page of a delivery attempt, and who may see network errors and response excerpts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from sqlalchemy import select
+
+from restante.callbacks.excerpts import build_excerpt
+from restante.egress.errors import FailureCause
+from restante.models.callbacks import CallbackResponse
+from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.agents.test_callback_attempts import run_relay_once
+from tests.blueprints.console.support.browser import audit_entries, signed_in
+from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
+from tests.blueprints.support.administration import administrator
+from tests.blueprints.support.callbacks import call_out_to, http
+from tests.blueprints.support.world import World
+from tests.support.jobs import make_job
+
+BODY = b"<script>alert(1)</script> cannot book DE89 \xff\x00"
+
+
+@pytest.fixture
+def setup(world: World) -> CallbackSetup:
+    return make_callback_setup(world)
+
+
+def fail_delivery(setup: CallbackSetup) -> tuple[str, str]:
+    """Fail one delivery with `BODY`, and return the IDs of the callback and the event."""
+    callback_id, event_id = setup.approve_new(), setup.publish()
+    setup.respond_with(502, BODY)
+    assert run_relay_once(setup.outside) == 1
+    return callback_id, event_id
+
+
+def count_excerpts(world: World) -> int:
+    query = select(CallbackResponse.__table__)
+    return len(world.state.database.run(lambda s: s.execute(query).all()))
+
+
+def erase_event(world: World, event_id: str) -> None:
+    service = administrator(world, "acme", "privacy", "tenant:data:erase")
+    response = service.post(f"admin/events/{event_id}/erase", {"reason": "Requested"})
+    assert response.status_code == 200, response.text
+
+
+def test_attempt_shows_headers_without_signatures(setup: CallbackSetup) -> None:
+    callback_id, event_id = fail_delivery(setup)
+    setup.open_latest_attempt(callback_id)
+    text = setup.admin.page.text
+    for expected in ("HTTP 502 Bad Gateway", f"webhook-id {event_id}", "Next retry"):
+        assert expected in text
+    for name in ("webhook-signature", "signature", "content-digest"):
+        assert f" {name} Not stored" in text
+
+
+def test_excerpt_is_escaped_audited_and_only_for_admins(setup: CallbackSetup) -> None:
+    callback_id, event_id = fail_delivery(setup)
+    path = setup.open_latest_attempt(callback_id)
+    assert "DE89" not in setup.admin.answer.text
+    html = setup.admin.post(f"{path}/response", {"csrf": setup.admin.token()}).text
+    assert "&lt;script&gt;alert(1)&lt;/script&gt; cannot book DE89 \ufffd\\u0000" in html
+    entry = audit_entries(setup.world)[-1]
+    assert (entry.action, entry.target) == ("payload.read", event_id)
+
+    operator = signed_in(setup.world, email="operator@example.com")
+    assert "Show response" not in operator.get(path).text
+    assert operator.post(f"{path}/response", {"csrf": operator.token()}).status_code == 403
+    assert "DE89" not in setup.agent.get(f"A/callbacks/{callback_id}/attempts").text
+    setup.does(callback_id, "reject")
+    assert "DE89" not in setup.admin.post(f"{path}/response", {"csrf": setup.admin.token()}).text
+
+
+def test_excerpt_is_erased_with_its_event(setup: CallbackSetup) -> None:
+    _, event_id = fail_delivery(setup)
+    assert count_excerpts(setup.world) == 1
+    erase_event(setup.world, event_id)
+    assert count_excerpts(setup.world) == 0
+
+
+def test_excerpt_of_a_test_delivery_is_erased_with_its_agent(setup: CallbackSetup) -> None:
+    callback_id, world = setup.approve_new(), setup.world
+    setup.respond_with(200, BODY)
+    setup.does(callback_id, "test")
+    assert count_excerpts(world) == 1
+    service = administrator(world, "acme", "privacy", "tenant:data:erase", "tenant:agents:write")
+    service.post(f"admin/agents/{setup.agent.id}/remove")
+    service.post(f"admin/agents/{setup.agent.id}/erase", {"reason": "Requested"})
+    run_triage_jobs(world)
+    assert count_excerpts(world) == 0
+
+
+def test_excerpt_is_not_stored_if_the_event_is_erased_during_the_request(
+    setup: CallbackSetup,
+) -> None:
+    setup.approve_new()
+    setup.publish()
+
+    def erase_then_fail(event: dict[str, Any]) -> bytes:
+        erase_event(setup.world, event["event_id"])
+        return http(BODY, status=500)
+
+    setup.outside.receiver.answering = erase_then_fail
+    assert run_relay_once(setup.outside) == 1
+    assert count_excerpts(setup.world) == 0
+
+
+def test_excerpt_is_pruned_after_three_days(setup: CallbackSetup) -> None:
+    fail_delivery(setup)
+    setup.world.pass_time(3 * 86_400 + 1)
+    assert make_job("pruner", setup.world.state.database).run_once()["callback_response"] == 1
+
+
+def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:
+    body = b"at 12:30:05 upstream 10.0.3.4:8080, [fd00::17]:80, ::1 and 8.8.8.8 std::bad"
+    assert build_excerpt(body) == (
+        "at 12:30:05 upstream [internal address]:8080, [[internal address]]:80, "
+        "[internal address] and 8.8.8.8 std::bad"
+    )
+    assert build_excerpt(b"x" * 4096) == "x" * 1000 + "…"
+
+
+@pytest.mark.slow
+def test_network_causes_are_shown_only_to_admins(setup: CallbackSetup) -> None:
+    callback_id = setup.approve_new()
+    operator = signed_in(setup.world, email="operator@example.com")
+    cases: list[tuple[dict[str, Any], FailureCause | None, str]] = [
+        ({"error": "no such host"}, None, "DNS lookup failed"),
+        ({"answers": [["10.0.0.7"]]}, None, "Blocked by the address policy"),
+        ({}, FailureCause.CONNECT, "Connection failed"),
+        ({}, FailureCause.TLS, "TLS failed"),
+        ({}, FailureCause.TIMEOUT, "Timed out"),
+    ]
+    setup.publish()
+    for network, cause, label in cases:
+        outside = call_out_to(setup.world, **network)
+        outside.receiver.failing = cause
+        setup.world.pass_time(40)
+        assert run_relay_once(outside) == 1
+        path = setup.open_latest_attempt(callback_id)
+        assert f"Not delivered: {label}" in setup.admin.page.text
+        assert "10.0.0.7" not in setup.admin.answer.text
+        operator.get(path)
+        assert "Not delivered: No response" in operator.page.text
+        assert "Duration \N{EN DASH}" in operator.page.text

@@ -1,0 +1,160 @@
+"""Test "Send test delivery" and "Retry now"."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+from sqlalchemy import update
+from standardwebhooks import Webhook
+
+from restante.callbacks.challenger import Challenger
+from restante.callbacks.manual import BURST
+from restante.callbacks.scheduler import Capacity
+from restante.models.callbacks import Callback
+from restante_agent.webhook import ChallengeResponse, Receiver
+from tests.blueprints.agents.test_callback_attempts import make_relay, run_relay_once
+from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
+from tests.blueprints.support.callbacks import SECRET, http, registered
+from tests.blueprints.support.world import World
+from tests.restante.egress.servers import egress_to, serving
+
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
+
+@pytest.fixture
+def setup(world: World) -> CallbackSetup:
+    return make_callback_setup(world)
+
+
+def update_callbacks(world: World, **values: Any) -> None:
+    world.state.database.run(lambda s: s.execute(update(Callback).values(values)))
+
+
+def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(
+    setup: CallbackSetup, tmp_path: Path
+) -> None:
+    world, callback_id, authority = setup.world, setup.approve_new(), trustme.CA()
+    event_id = setup.publish()
+    authority.cert_pem.write_to_path(ca_file := tmp_path / "ca.pem")
+
+    def respond(connection: ssl.SSLSocket) -> None:
+        update_callbacks(world, max_in_flight=5)  # This would block behind an open transaction.
+        connection.sendall(http(b"Hello from the receiver"))
+
+    with serving(authority, respond) as server:
+        update_callbacks(world, url=server.url)
+        for trusted, expected in ((None, "TLS failed"), (ca_file, "Hello from the receiver")):
+            egress, state = egress_to(server, ca_file=trusted), world.state
+            challenger = Challenger(state.database, egress, state.challenger.secrets)
+            world.app.extensions["restante"] = replace(state, challenger=challenger)
+            setup.admin.get(setup.does(callback_id, "test").headers["Location"])
+            assert expected in setup.admin.page.text
+
+    (request,) = server.requests
+    head, _, body = request.partition(b"\r\n\r\n")
+    headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n")[1:])
+    assert Webhook(SECRET).verify(body, headers)["type"] == "callback_test"
+    receiver = Receiver([SECRET], jwks=world.client.get("/oauth/jwks.json").json)
+    assert isinstance(receiver.receive("POST", server.url, headers, body), ChallengeResponse)
+    event = setup.agent.get(f"A/inbox/{event_id}").json
+    assert (event["status"], event["attempts"]) == ("pending", 0)
+    assert actions(world).count(("callback.test", "done")) == 2
+
+
+def test_failed_tests_change_nothing_and_are_rate_limited(setup: CallbackSetup) -> None:
+    callback_id = setup.approve_new()
+    before = setup.row(callback_id)._asdict()
+    setup.respond_with(410)
+    statuses = [setup.does(callback_id, "test").status_code for _ in range(BURST + 1)]
+    assert statuses == [303] * BURST + [409]
+    assert "too many test deliveries and retries. Nothing was sent." in setup.admin.page.text
+    assert "Ready:" in setup.admin.page.text
+    assert setup.row(callback_id)._asdict() | {"manual_limit_resets_at": None} == before
+    assert setup.agent.get(f"A/callbacks/{callback_id}/attempts").json["attempts"] == []
+    setup.world.pass_time(30)
+    assert setup.does(callback_id, "test").status_code == 303
+
+
+def test_submitting_the_test_form_twice_sends_one_request(setup: CallbackSetup) -> None:
+    path = f"/callbacks/{setup.approve_new()}/test"
+    setup.respond_with(204)
+    form = {"csrf": setup.admin.token(), "form_key": "same"}
+    first, second = (setup.admin.post(path, form).headers["Location"] for _ in range(2))
+    assert first == second
+    assert [body["type"] for body in setup.outside.receiver.bodies[1:]] == ["callback_test"]
+
+
+def test_unapproved_webhooks_and_operators_cannot_test_or_retry(setup: CallbackSetup) -> None:
+    callback_id = registered(setup.agent)
+    operator = signed_in(setup.world, email="operator@example.com")
+    for step in ("test", "retry"):
+        assert setup.does(callback_id, step).status_code == 409
+        form = {"csrf": operator.token()}
+        assert operator.post(f"/callbacks/{callback_id}/{step}", form).status_code == 403
+    assert len(setup.outside.receiver.addresses) == 1, "only the challenge connected"
+
+
+def test_test_delivery_is_not_sent_if_the_webhook_is_rejected_meanwhile(
+    setup: CallbackSetup,
+) -> None:
+    callback_id = setup.approve_new()
+    rejected = {"status": "rejected", "due_at": None, "challenge_due_at": None}
+    setup.outside.receiver.dialled = lambda: update_callbacks(setup.world, **rejected)
+    assert setup.does(callback_id, "test").status_code == 409
+    assert len(setup.outside.receiver.requests) == 1
+
+
+@pytest.mark.parametrize("status", [502, 422])
+def test_retry_now_ends_the_backoff_of_the_webhook_and_the_event(
+    setup: CallbackSetup, status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The random backoffs of the webhook and of the event can otherwise be zero.
+    monkeypatch.setattr("random.uniform", max)
+    monkeypatch.setattr("random.random", lambda: 1.0)
+    callback_id = setup.approve_new()
+    event_id = setup.publish(backoff={"base_seconds": 300, "max_seconds": 600})
+    setup.respond_with(status)
+    assert run_relay_once(setup.outside) == 1
+    setup.world.pass_time(2)
+    assert f"Failing: last delivery returned HTTP {status}. Next retry in" in setup.page(
+        callback_id
+    )
+    assert "Retry now" in setup.admin.page.buttons()
+
+    setup.respond_with(204)
+    locations = [setup.does(callback_id, "retry").headers["Location"] for _ in range(2)]
+    assert [location.partition("=")[2] for location in locations] == ["retrying", "not-waiting"]
+    assert run_relay_once(setup.outside) == 1
+    assert setup.agent.get(f"A/inbox/{event_id}").json["status"] == "completed"
+    assert actions(setup.world).count(("callback.retry", "done")) == 1
+
+
+def test_retry_now_leaves_a_running_lease_alone(setup: CallbackSetup) -> None:
+    callback_id = setup.approve_new()
+    setup.publish()
+    setup.respond_with(502)
+    run_relay_once(setup.outside)
+    setup.does(callback_id, "retry")
+    relay = make_relay(setup.outside)
+    (lease,) = relay.acquire_leases(Capacity()).leases
+    before = setup.row(callback_id)
+    setup.does(callback_id, "retry")
+    assert setup.row(callback_id) == before
+    assert relay.run_lease(lease) == 1
+
+
+def test_sdk_passes_an_event_with_the_test_type_to_the_handler(setup: CallbackSetup) -> None:
+    setup.approve_new()
+    setup.publish(type="callback_test")
+    setup.respond_with(204)
+    run_relay_once(setup.outside)
+    head, _, body = setup.outside.receiver.requests[-1].partition(b"\r\n\r\n")
+    headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n")[1:])
+    assert Receiver([SECRET]).receive("POST", "", headers, body).body == json.loads(body)

@@ -1,0 +1,124 @@
+"""Active test callbacks and a relay whose receivers use no network."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from sqlalchemy import select, update
+from sqlalchemy.orm import Session
+
+from restante import models
+from restante.accounts.operators import Administrator
+from restante.audit.entries import IN_PROCESS
+from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.callbacks.approval import apply_decision
+from restante.callbacks.callbacks import Callback, CallbackMode, CallbackTransition, lock_callback
+from restante.callbacks.challenger import Challenger
+from restante.callbacks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, check_callback_url
+from restante.callbacks.relay import Relay
+from restante.callbacks.scheduler import Capacity, DeliveryPermissions
+from restante.callbacks.secrets import CallbackSecrets
+from restante.egress.client import Egress
+from restante.egress.policy import Policy
+from restante.models.callbacks import CallbackAttempt
+from restante.permissions.roles import Role
+from restante.permissions.scopes import ScopeAction
+from restante.storage.transaction import Database
+from testkit.factories import AgentInbox
+from testkit.serving import SECRET_KEY
+from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
+from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
+
+VERBS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK)
+
+
+@dataclass
+class Hooks:
+    """Test callbacks on one database. One fake receiver serves all hosts."""
+
+    database: Database
+    receiver: Receiver = field(default_factory=Receiver)
+    names: FakeResolver = field(default_factory=lambda: FakeResolver([[PUBLIC]]))
+    clock: Clock = field(default_factory=Clock)
+    policy: Policy = field(default_factory=Policy)
+
+    def __post_init__(self) -> None:
+        self.secrets = CallbackSecrets([SECRET_KEY])
+        self.egress = Egress(
+            self.policy, resolver=self.names, connect=self.receiver, clock=self.clock
+        )
+        self.challenger = Challenger(
+            self.database, self.egress, self.secrets, sleep=lambda _: None, clock=self.clock
+        )
+
+    def relay(self, database: Any = None) -> Relay:
+        """Return a new relay."""
+        keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
+        return Relay(database or self.database, self.egress, self.secrets, keys, clock=self.clock)
+
+    def active(
+        self,
+        inbox: AgentInbox | DeliveryPermissions,
+        *,
+        mode: CallbackMode = CallbackMode.DELIVER,
+        projects: Iterable[str] | None = None,
+        url: str = URL,
+        max_in_flight: int = DEFAULT_IN_FLIGHT,
+    ) -> Callback:
+        """Create a callback that has passed its challenge and is approved."""
+        answering, self.receiver.answering = self.receiver.answering, right()
+        wanted = CallbackConfig(
+            check_callback_url(url, self.policy),
+            mode,
+            None if projects is None else tuple(projects),
+            max_in_flight,
+        )
+        made, _ = self.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)
+        self.receiver.answering = answering
+        self.receiver.requests.clear()
+        return self.decide(made, CallbackTransition.APPROVE)
+
+    def decide(self, one: Callback, step: CallbackTransition) -> Callback:
+        """Apply a tenant administrator's decision."""
+        return self.database.run(lambda s: self.decide_in(s, one, step))
+
+    def decide_in(self, session: Session, one: Callback, step: CallbackTransition) -> Callback:
+        """Apply a decision in an existing transaction."""
+        who = Administrator(one.tenant_id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+        return apply_decision(session, who, one.public_id, step, reason="agreed", url=one.url)
+
+    def now(self, one: Callback) -> Callback:
+        """Reload the callback."""
+        return self.database.run(lambda s: lock_callback(s, one.tenant_id, one.id))
+
+    def row(self, one: Callback) -> Any:
+        """Return the callback's database row."""
+        found = select(models.callbacks.Callback.__table__).where(
+            models.callbacks.Callback.callback_id == one.id
+        )
+        return self.database.run(lambda s: s.execute(found).one())
+
+    def attempts(self, one: Callback) -> list[tuple[str, int | None]]:
+        """Return (outcome, status) for each delivery attempt, in order."""
+        found = (
+            select(CallbackAttempt.outcome, CallbackAttempt.status)
+            .where(CallbackAttempt.callback_id == one.id)
+            .order_by(CallbackAttempt.attempt_id)
+        )
+        rows = self.database.run(lambda s: s.execute(found).all())
+        return [(row.outcome, row.status) for row in rows]
+
+    def make_due(self, one: Callback) -> None:
+        """End the callback's backoff."""
+        statement = update(models.callbacks.Callback).where(
+            models.callbacks.Callback.callback_id == one.id
+        )
+        row = self.row(one)
+        self.database.run(lambda s: s.execute(statement.values(due_at=row.created_at)))
+
+    def pass_once(self, relay: Relay | None = None) -> int:
+        """Run one relay pass and return the number of deliveries."""
+        relay = relay or self.relay()
+        return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)

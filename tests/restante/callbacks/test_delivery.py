@@ -1,0 +1,391 @@
+"""Test claiming events, posting them and settling them by the receiver's response."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from itertools import cycle, islice
+
+import orjson
+import pytest
+from sqlalchemy import delete
+
+from restante.audit.entries import IN_PROCESS
+from restante.callbacks import registration
+from restante.callbacks.callbacks import CallbackMode, CallbackTransition
+from restante.callbacks.delivery import LeaseEnded, prepare_batch
+from restante.callbacks.scheduler import Capacity
+from restante.context import Limits
+from restante.egress.errors import FailureCause
+from restante.instrumentation import EngineMetric
+from restante.models.accounts import GrantedScope
+from restante.permissions.scopes import ScopeAction
+from restante.reporting.stats.counters import CounterBuffer
+from restante.reporting.stats.series import sum_counts
+from testkit.factories import AgentInbox, make_tenant, pass_time
+from tests.blueprints.support.callbacks import http
+from tests.restante.a2a.support import A2ATasks
+from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.restante.reporting.stats.support import load_points
+from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
+
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
+
+@pytest.fixture
+def hooks(database: TestDatabase) -> Hooks:
+    fake = Hooks(database)
+    answers(fake, 200)
+    return fake
+
+
+@pytest.fixture
+def inbox(database: TestDatabase) -> AgentInbox:
+    return make_tenant(database).agent(verbs=VERBS)
+
+
+def answers(hooks: Hooks, status: int, fields: str = "") -> None:
+    hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
+
+
+def states(inbox: AgentInbox) -> list[tuple[str, int]]:
+    """Return (status, attempts) of each event, excluding those that the server published."""
+    events = map(orjson.loads, inbox.page().events)
+    return [(e["status"], e["attempts"]) for e in events if e["producer"]["kind"] != "server"]
+
+
+def test_delivery_completes_an_a2a_task(hooks: Hooks, inbox: AgentInbox) -> None:
+    tasks = A2ATasks(inbox)
+    task = tasks.send()
+    hooks.active(inbox)
+    assert hooks.pass_once() == 1
+    assert tasks.list_states(task) == ["SUBMITTED", "WORKING", "COMPLETED"]
+
+
+def test_deliveries_are_counted_in_the_history(hooks: Hooks, inbox: AgentInbox) -> None:
+    counters = CounterBuffer()
+    hooks.database.context.on_metrics = counters.observe
+    responses = iter([http(b"", status=200), http(b"", status=500)])
+    hooks.receiver.answering = lambda _: next(responses)
+    for _ in range(2):
+        inbox.publish(ordering_key="k")
+    hooks.active(inbox)
+    hooks.pass_once()
+    make_job("history", hooks.database, counters=counters).run_once()
+    counts = sum_counts(load_points(inbox, inbox.id, "p"))
+    assert (counts.completed, counts.webhook_errors) == (1, 1)
+
+
+def test_every_event_is_delivered_and_acked_in_order(hooks: Hooks, inbox: AgentInbox) -> None:
+    published = [inbox.publish() for _ in range(3)]
+    callback = hooks.active(inbox)
+    assert hooks.pass_once() == 3
+    bodies = hooks.receiver.bodies
+    assert [body["sequence_number"] for body in bodies] == [1, 2, 3]
+    assert len(published) == len({body["event_id"] for body in bodies}) == 3
+    for sent, body in zip(hooks.receiver.requests, bodies, strict=True):
+        head = sent.partition(b"\r\n\r\n")[0].decode()
+        assert f"webhook-id: {body['event_id']}" in head
+        assert body["claim_generation"] == 1
+        assert body["status"] == "claimed"
+    assert [state for state, _ in states(inbox)] == ["completed"] * 3
+    assert hooks.attempts(callback) == [("delivered", 200)] * 3
+    assert hooks.now(callback).delivered_at is not None
+    assert hooks.pass_once() == 0
+
+
+def test_a_delivery_belongs_to_the_trace_of_its_event(hooks: Hooks, inbox: AgentInbox) -> None:
+    trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+    inbox.publish(traceparent=trace)
+    inbox.publish(traceparent="none\r\nthat: may go out")  # set by the application
+    hooks.active(inbox)
+    assert hooks.pass_once() == 2
+    heads = [sent.partition(b"\r\n\r\n")[0].decode() for sent in hooks.receiver.requests]
+    assert f"\r\ntraceparent: {trace}\r\n" in f"{heads[0]}\r\n"
+    assert "traceparent" not in heads[1]
+
+
+def test_202_leaves_settling_to_the_receiver_up_to_its_limit(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    for _ in range(3):
+        inbox.publish()
+    hooks.active(inbox, max_in_flight=2)
+    answers(hooks, 202)
+    assert hooks.pass_once() == 2
+    assert [state for state, _ in states(inbox)] == ["claimed", "claimed", "pending"]
+    pass_time(hooks.database, 2)
+    assert hooks.pass_once() == 0
+    pass_time(hooks.database, 61)
+    assert [state for state, _ in states(inbox)][2] == "pending"
+
+
+@pytest.mark.parametrize("status", [400, 409, 413, 422])
+def test_400_409_413_and_422_are_failed_attempts_of_the_event(
+    hooks: Hooks, inbox: AgentInbox, status: int
+) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    answers(hooks, status)
+    sent = hooks.pass_once()  # the backoff uses full jitter, so it can be zero
+    assert sent >= 1
+    assert states(inbox) in ([("pending", sent)], [("quarantined", 5)])
+    assert hooks.now(callback).failures == 0
+    assert hooks.attempts(callback) == [("refused", status)] * sent
+
+
+@pytest.mark.parametrize("status", [302, 401, 403, 404, 405, 408, 429, 500, 503])
+def test_transport_failure_counts_only_against_the_callback(
+    hooks: Hooks, inbox: AgentInbox, status: int
+) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    answers(hooks, status)
+    assert hooks.pass_once() == 1
+    assert states(inbox) == [("pending", 0)]
+    assert hooks.now(callback).failures == 1
+    assert hooks.attempts(callback) == [("failed", status)]
+    assert hooks.pass_once() == 0 or hooks.row(callback).failures == 2
+
+
+@pytest.mark.parametrize("mode", CallbackMode)
+@pytest.mark.parametrize("hours", [3, pytest.param(64, marks=pytest.mark.slow)])
+def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
+    hooks: Hooks, inbox: AgentInbox, mode: CallbackMode, hours: int
+) -> None:
+    callback, relay = hooks.active(inbox, mode=mode), hooks.relay()
+    pass_time(hooks.database, days=3)  # The periodic challenge falls into the outage.
+    for key in (None, "k", None, "k"):
+        inbox.publish(ordering_key=key)
+    challenges = 0
+    for fault in islice(cycle([502, 404, *FailureCause]), hours * 4):
+        hooks.receiver.failing = fault if isinstance(fault, FailureCause) else None
+        answers(hooks, 404 if fault == 404 else 502, "Retry-After: 86400\r\n")
+        challenges += relay.challenge_due(limit=5)
+        assert hooks.pass_once(relay) == 1
+        pass_time(hooks.database, 15 * 60)
+    assert challenges >= hours * 2
+    assert states(inbox) == [("pending", 0)] * 4
+
+    hooks.receiver.failing = None
+    hooks.receiver.requests.clear()
+    answers(hooks, 200)
+    hooks.pass_once(relay)
+    if mode is CallbackMode.DELIVER:
+        assert [body["sequence_number"] for body in hooks.receiver.bodies] == [1, 2, 3, 4]
+        assert states(inbox) == [("completed", 1)] * 4
+    else:
+        assert [body["cursor_hint"] for body in hooks.receiver.bodies] == [4]
+    assert (hooks.now(callback).status, hooks.now(callback).failures) == ("active", 0)
+
+
+def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    answers(hooks, 500)
+    hooks.pass_once()
+    assert hooks.now(callback).failures == 1
+    answers(hooks, 200)
+    pass_time(hooks.database, 2)
+    hooks.make_due(callback)
+    assert hooks.pass_once() == 1
+    assert hooks.now(callback).failures == 0
+
+
+def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    answers(hooks, 410)
+    assert hooks.pass_once() == 1
+    assert hooks.now(callback).status == "suspended"
+    pass_time(hooks.database, 2)
+    assert states(inbox) == [("pending", 0)]
+    hooks.decide(callback, CallbackTransition.RESUME)
+    answers(hooks, 200)
+    hooks.pass_once()
+    assert states(inbox) == [("completed", 1)]
+
+
+def test_retry_after_is_honoured(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    answers(hooks, 503, "Retry-After: 600\r\n")
+    hooks.pass_once()
+    answers(hooks, 200)
+    pass_time(hooks.database, 590)
+    assert hooks.pass_once() == 0
+    pass_time(hooks.database, 20)
+    assert hooks.pass_once() == 1
+    assert hooks.attempts(callback) == [("failed", 503), ("delivered", 200)]
+
+
+def test_notify_mode_sends_one_request_for_many_events(hooks: Hooks, inbox: AgentInbox) -> None:
+    for _ in range(3):
+        inbox.publish()
+    hooks.active(inbox, mode=CallbackMode.NOTIFY)
+    assert hooks.pass_once() == 1
+    assert hooks.receiver.bodies == [
+        {"type": "inbox_updated", "agent_id": inbox.agent.public_id, "cursor_hint": 3}
+    ]
+    pass_time(hooks.database, 2)
+    assert hooks.pass_once() == 0
+    inbox.publish()
+    pass_time(hooks.database, 2)
+    assert hooks.pass_once() == 1
+    assert hooks.receiver.bodies[-1]["cursor_hint"] == 4
+    pass_time(hooks.database, 61)
+    assert hooks.pass_once() == 1
+    assert [state for state, _ in states(inbox)] == ["pending"] * 4
+
+
+def test_only_granted_and_selected_projects_are_delivered(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish(project="p")
+    inbox.publish(project="q")
+    hooks.active(inbox, projects=["q"])
+    assert hooks.pass_once() == 1
+    assert [body["project"] for body in hooks.receiver.bodies] == ["q"]
+
+
+def test_revoked_access_stops_deliveries(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    scope = GrantedScope.scope.in_([f"agent:{p}:{ScopeAction.CALLBACK}" for p in "pq"])
+    hooks.database.run(lambda s: s.execute(delete(GrantedScope).where(scope)))
+    assert hooks.pass_once() == 0
+    assert hooks.row(callback).due_at is not None
+    assert states(inbox) == [("pending", 0)]
+
+
+def test_disabled_agents_events_are_not_delivered(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    hooks.active(inbox)
+    inbox.set_limits(status="disabled")
+    assert hooks.pass_once() == 0
+
+
+@pytest.mark.parametrize(
+    "step", [CallbackTransition.SUSPEND, CallbackTransition.REJECT, CallbackTransition.REMOVE]
+)
+def test_nothing_is_sent_after_the_lease_ends(
+    hooks: Hooks, inbox: AgentInbox, step: CallbackTransition
+) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    relay = hooks.relay()
+    (turn,) = relay.acquire_leases(Capacity()).leases
+    if step is CallbackTransition.REMOVE:
+        hooks.database.run(
+            lambda s: registration.remove(s, inbox.agent, callback.id, audit=IN_PROCESS)
+        )
+    else:
+        hooks.decide(callback, step)
+    assert relay.run_lease(turn) == 0
+    with pytest.raises(LeaseEnded):
+        hooks.database.run(lambda s: prepare_batch(s, turn, relay.keys, hooks.secrets))
+    assert hooks.receiver.requests == []
+    assert states(inbox) == [("pending", 0)]
+
+
+def test_url_that_is_no_longer_allowed_is_not_called(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
+    dialled = len(hooks.receiver.addresses)
+    hooks.names._answers = [["169.254.169.254"]]
+    assert hooks.pass_once() == 1
+    assert len(hooks.receiver.addresses) == dialled
+    assert hooks.attempts(callback) == [("blocked", None)]
+    assert states(inbox) == [("pending", 0)]
+
+
+def test_delivery_attempts_are_counted(hooks: Hooks, inbox: AgentInbox) -> None:
+    counted: list[tuple[str, tuple[str, ...]]] = []
+    hooks.database.context.on_metrics = lambda seen: counted.extend(
+        (callback.metric, callback.labels)
+        for callback in seen
+        if callback.metric is EngineMetric.CALLBACK_TRIED
+    )
+    inbox.publish()
+    hooks.active(inbox)
+    hooks.pass_once()
+    assert counted == [("callback_tried", ("delivered",))]
+
+
+def test_delivery_carries_the_last_progress(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    event = inbox.take_one()
+    inbox.renew(event, progress=b'{"done":2}')
+    inbox.release(event)
+    hooks.active(inbox)
+    assert hooks.pass_once() == 1
+    assert [body["progress"] for body in hooks.receiver.bodies] == [{"done": 2}]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shortest_pauses", [False, True])
+def test_events_behind_two_minutes_of_404_are_all_delivered(
+    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, *, shortest_pauses: bool
+) -> None:
+    if shortest_pauses:
+        monkeypatch.setattr("restante.callbacks.attempts.compute_backoff", lambda *_: timedelta(0))
+    callback = hooks.active(inbox)
+    for _ in range(40):
+        inbox.publish()
+    answers(hooks, 404)
+    for _ in range(60):
+        hooks.pass_once()
+        pass_time(hooks.database, 2)
+    assert (hooks.now(callback).status, hooks.now(callback).circuit) == ("active", "open")
+    assert set(states(inbox)) == {("pending", 0)}
+    answers(hooks, 204)
+    pass_time(hooks.database, 900)
+    assert hooks.pass_once() == 40
+    assert [body["attempts"] for body in hooks.receiver.bodies[-40:]] == [1] * 40
+    assert set(states(inbox)) == {("completed", 1)}
+    assert hooks.now(callback).circuit == "closed"
+
+
+def test_endpoint_failures_are_not_a_release_loop(hooks: Hooks, inbox: AgentInbox) -> None:
+    hooks.database.context.limits = Limits(max_releases=1)
+    inbox.publish()
+    callback = hooks.active(inbox)
+    answers(hooks, 403)
+    for _ in range(5):
+        assert hooks.pass_once() == 1
+        pass_time(hooks.database, 2)
+        hooks.make_due(callback)
+    assert states(inbox) == [("pending", 0)]
+
+
+@pytest.mark.parametrize("status", [400, 404, 422])
+def test_refused_notification_counts_against_the_endpoint(
+    hooks: Hooks, inbox: AgentInbox, status: int
+) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox, mode=CallbackMode.NOTIFY)
+    answers(hooks, status)
+    assert hooks.pass_once() == 1
+    row = hooks.row(callback)
+    assert (row.failures, row.circuit, row.notified_cursor) == (1, "open", None)
+
+
+def test_inbox_that_people_answer_gets_notifications_but_no_deliveries(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    inbox.publish()
+    hooks.active(inbox)
+    inbox.set_limits(answered_by_people=True)
+    assert hooks.pass_once() == 0
+    hooks.active(inbox, mode=CallbackMode.NOTIFY, url="https://hooks.example.com/notify")
+    assert hooks.pass_once() == 1
+
+
+def test_deliveries_count_towards_max_claims_per_hour(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.set_limits(max_claims_per_hour=3)
+    inbox.publish_many([inbox.publication()] * 5)
+    inbox.ack(inbox.take_one())
+    hooks.active(inbox)
+    assert hooks.pass_once() == 2
+    pass_time(inbox.database, 3500)
+    assert hooks.pass_once() == 0
+    pass_time(inbox.database, 101)
+    assert hooks.pass_once() == 2

@@ -1,0 +1,180 @@
+"""Test how relays share callbacks, tenant fairness and repeated challenges."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import orjson
+import pytest
+
+from restante.audit.entries import IN_PROCESS
+from restante.callbacks import sending
+from restante.callbacks.callbacks import CallbackTransition
+from restante.callbacks.challenger import MAX_CONCURRENT_CHALLENGES
+from restante.callbacks.delivery import prepare_batch
+from restante.callbacks.scheduler import Capacity
+from restante.errors import ChallengeFailed, Overloaded
+from testkit.factories import AgentInbox, make_tenant, pass_time
+from tests.blueprints.support.callbacks import http, right
+from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.support.databases import TestDatabase
+
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
+
+@pytest.fixture
+def hooks(database: TestDatabase) -> Hooks:
+    fake = Hooks(database)
+    answers(fake, 200)
+    return fake
+
+
+@pytest.fixture
+def inbox(database: TestDatabase) -> AgentInbox:
+    return make_tenant(database).agent(verbs=VERBS)
+
+
+def answers(hooks: Hooks, status: int, fields: str = "") -> None:
+    hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
+
+
+def states(inbox: AgentInbox) -> list[tuple[str, int]]:
+    return [
+        (event["status"], event["attempts"]) for event in map(orjson.loads, inbox.page().events)
+    ]
+
+
+def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    hooks.active(inbox)
+    first, second = hooks.relay(), hooks.relay()
+    (turn,) = first.acquire_leases(Capacity()).leases
+    assert second.acquire_leases(Capacity()).leases == []
+    batch = hooks.database.run(lambda s: prepare_batch(s, turn, first.keys, hooks.secrets))
+    (parcel,) = batch.deliveries
+    first.post(turn, parcel)  # the relay dies before it can ack
+    pass_time(hooks.database, 61)
+    # the next read expires the lease, which counts as a failed attempt
+    assert states(inbox)[0][0] == "pending"
+    pass_time(hooks.database, 6)
+    (again,) = second.acquire_leases(Capacity()).leases
+    assert second.run_lease(again) == 1
+    ids = [body["event_id"] for body in hooks.receiver.bodies]
+    assert ids[0] == ids[1]
+    assert [body["claim_generation"] for body in hooks.receiver.bodies] == [1, 2]
+    assert states(inbox) == [("completed", 2)]
+    assert first.run_lease(turn) == 0
+
+
+def test_the_tenants_take_turns(hooks: Hooks, database: TestDatabase) -> None:
+    loud, quiet = make_tenant(database), make_tenant(database)
+    boxes = [loud.agent(verbs=VERBS) for _ in range(4)] + [quiet.agent(verbs=VERBS)]
+    for number, box in enumerate(boxes):
+        box.publish()
+        hooks.active(box, url=f"https://h{number}.example.com/")
+    turns = hooks.relay().acquire_leases(Capacity(2)).leases
+    assert {turn.callback.tenant_id for turn in turns} == {loud.id, quiet.id}
+
+
+def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: AgentInbox) -> None:
+    callback = hooks.active(inbox)
+    relay = hooks.relay()
+    assert relay.challenge_due(limit=5) == 0
+    pass_time(hooks.database, days=3, seconds=1)
+    hooks.receiver.answering = right()
+    assert relay.challenge_due(limit=5) == 1
+    assert hooks.now(callback).status == "active"
+    assert relay.challenge_due(limit=5) == 0
+    pass_time(hooks.database, days=3, seconds=1)
+    answers(hooks, 200)  # Without the response to the challenge.
+    for _ in range(3):
+        assert relay.challenge_due(limit=5) == 1
+        pass_time(hooks.database, 20 * 60)
+    assert hooks.now(callback).status == "suspended"
+
+
+def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    callback, relay = hooks.active(inbox), hooks.relay()
+    hooks.receiver.answering = right()
+
+    def resume() -> int:
+        hooks.decide(callback, CallbackTransition.SUSPEND)
+        hooks.decide(callback, CallbackTransition.RESUME)
+        return relay.challenge_due(limit=5)
+
+    assert [resume() for _ in range(3)] == [0, 0, 0]
+    pass_time(hooks.database, 61 * 60)
+    assert [resume(), resume()] == [1, 0]
+    answers(hooks, 500)
+    with pytest.raises(ChallengeFailed):
+        hooks.challenger.rechallenge(inbox.agent, callback.id, audit=IN_PROCESS)
+    assert [resume(), resume()] == [1, 1]
+
+
+def test_unexpected_call_error_counts_only_against_the_callback(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    event_id = inbox.publish().event_id
+    callback = hooks.active(inbox)
+    hooks.receiver.dialled = lambda: int("nobody foresaw this")
+    assert hooks.pass_once() == 1
+    event = inbox.read(event_id)
+    assert (event["status"], event["attempts"]) == ("pending", 0)
+    assert hooks.attempts(callback) == [("failed", None)]
+    assert hooks.now(callback).failures == 1
+
+
+def test_error_before_the_call_releases_the_event(
+    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    event_id = inbox.publish().event_id
+    hooks.active(inbox)
+    monkeypatch.setattr(
+        sending, "build_signed_headers", lambda *_, **__: int("nobody foresaw this")
+    )
+    with pytest.raises(ValueError, match="foresaw"):
+        hooks.pass_once()
+    event = inbox.read(event_id)
+    assert (event["status"], event["attempts"]) == ("pending", 0)
+
+
+def test_challenge_error_does_not_block_other_callbacks(
+    hooks: Hooks, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ones = [hooks.active(make_tenant(database).agent(verbs=VERBS)) for _ in range(2)]
+    pass_time(database, days=3, seconds=1)
+    hooks.receiver.answering = right()
+    live, called = hooks.secrets.load_live, []
+
+    def broken_once(*given: Any) -> list[str]:
+        called.append(given)
+        if len(called) == 1:
+            raise KeyError("nobody foresaw this")
+        return live(*given)
+
+    monkeypatch.setattr(hooks.secrets, "load_live", broken_once)
+    with pytest.raises(KeyError):
+        hooks.relay().challenge_due(limit=5)
+    assert len(hooks.receiver.requests) == 1
+    assert len({hooks.row(callback).challenge_due_at for callback in ones}) == 2
+
+
+def test_one_tenant_cannot_take_every_challenge_slot(hooks: Hooks, inbox: AgentInbox) -> None:
+    other, noisy = make_tenant(inbox.database).agent(verbs=VERBS), [inbox]
+
+    def register_another() -> None:
+        """Start a challenge while all earlier ones are still in progress."""
+        noisy.append(inbox.tenant.agent(verbs=VERBS))
+        try:
+            hooks.active(noisy[-1], url=f"https://h{len(noisy)}.example.com/")
+        except Overloaded:
+            hooks.receiver.dialled = lambda: None
+            statuses.append((len(noisy), hooks.active(other).status))
+
+    statuses: list[tuple[int, str]] = []
+    hooks.receiver.dialled = register_another
+    register_another()
+    ((count, status),) = statuses
+    assert (count <= MAX_CONCURRENT_CHALLENGES, status) == (True, "active")

@@ -1,0 +1,138 @@
+"""Test both delivery signatures against independent code, and retry rules."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import re
+from datetime import UTC, datetime
+from ipaddress import ip_address
+
+import pytest
+from http_message_signatures import HTTPMessageVerifier, HTTPSignatureKeyResolver, algorithms
+from joserfc.jwk import OKPKey
+from requests import Request
+
+from restante.callbacks.delivery import (
+    DeliveryOutcome,
+    classify_status,
+    compute_backoff,
+    parse_retry_after,
+)
+from restante.callbacks.secrets import decode_key
+from restante.callbacks.signing import WebhookKeys, build_signed_headers
+from restante.egress.client import EgressResponse
+from restante.egress.url import parse_url
+
+KEY = OKPKey.generate_key("Ed25519")
+SECRETS = ["whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"]
+BODY = b'{"event_id":"evt_1"}'
+
+
+class Keys(HTTPSignatureKeyResolver):
+    def resolve_public_key(self, key_id: str) -> object:
+        assert key_id == "kid-1"
+        return KEY.get_op_key("verify")
+
+    def resolve_private_key(self, key_id: str) -> object:
+        raise AssertionError(key_id)
+
+
+def fields_of(url: str) -> dict[str, str]:
+    now = datetime.now(UTC).replace(tzinfo=None)
+    signer = WebhookKeys("kid-1", KEY, SECRETS)
+    return build_signed_headers(parse_url(url), BODY, message_id="evt_1", signer=signer, now=now)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://hooks.example.com/a%20b/c",
+        "https://HOOKS.example.com:443/x",
+        "https://hooks.example.com:8443/?",
+        "https://hooks.example.com/x?a=%7e&b",
+    ],
+)
+def test_the_message_signature_is_verified_by_another_library(url: str) -> None:
+    fields = fields_of(url)
+    request = Request("POST", parse_url(url).url, headers=fields, data=BODY).prepare()
+    request.url = parse_url(url).url
+    verifier = HTTPMessageVerifier(signature_algorithm=algorithms.ED25519, key_resolver=Keys())
+    (verified,) = verifier.verify(request)
+    covered = {re.sub(r'"', "", str(name)) for name in verified.covered_components}
+    wanted = {"@method", "@authority", "@path", "content-digest", "content-type", "webhook-id"}
+    assert wanted <= covered
+    assert ("@query" in covered) == ("?" in url)
+    parameters = verified.parameters
+    assert parameters["tag"] == "restante-webhook"
+    assert parameters["keyid"] == "kid-1"
+    digest = base64.b64encode(hashlib.sha256(BODY).digest()).decode()
+    assert fields["Content-Digest"] == f"sha-256=:{digest}:"
+
+
+def test_standard_webhooks_with_both_secrets() -> None:
+    fields = fields_of("https://hooks.example.com/")
+    text = f"{fields['webhook-id']}.{fields['webhook-timestamp']}.".encode() + BODY
+    wanted = [
+        "v1," + base64.b64encode(hmac.digest(decode_key(secret), text, "sha256")).decode()
+        for secret in SECRETS
+    ]
+    assert fields["webhook-signature"].split(" ") == wanted
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome"),
+    [
+        (200, DeliveryOutcome.DELIVERED),
+        (204, DeliveryOutcome.DELIVERED),
+        (299, DeliveryOutcome.DELIVERED),
+        (202, DeliveryOutcome.ACCEPTED),
+        (410, DeliveryOutcome.GONE),
+        (400, DeliveryOutcome.REFUSED),
+        (422, DeliveryOutcome.REFUSED),
+        (404, DeliveryOutcome.FAILED),
+        (499, DeliveryOutcome.FAILED),
+        (408, DeliveryOutcome.FAILED),
+        (429, DeliveryOutcome.FAILED),
+        (301, DeliveryOutcome.FAILED),
+        (304, DeliveryOutcome.FAILED),
+        (500, DeliveryOutcome.FAILED),
+        (599, DeliveryOutcome.FAILED),
+    ],
+)
+def test_status_code_maps_to_outcome(status: int, outcome: DeliveryOutcome) -> None:
+    assert classify_status(status) is outcome
+
+
+def test_backoff_grows_to_15_minutes_with_full_jitter() -> None:
+    assert all(compute_backoff(1, None).total_seconds() <= 4 for _ in range(50))
+    assert max(compute_backoff(30, None).total_seconds() for _ in range(200)) <= 900
+    assert min(compute_backoff(30, None).total_seconds() for _ in range(200)) < 300
+    delay = classify_status(200) and compute_backoff(1, None)
+    assert compute_backoff(0, delay) >= delay
+
+
+@pytest.mark.parametrize(
+    ("said", "seconds"),
+    [
+        *(("0", 0), ("007", 7), ("839", 839), ("841", 840), ("99999999", 840)),
+        *(("9999999999", 840), ("9" * 5_000, 840), ("0" * 5_000 + "7", 7)),
+        *(("Thu, 01 Jan 2026 00:01:00 GMT", 60), ("Fri, 31 Dec 9999 23:59:59 GMT", 840)),
+        *(
+            ("Thu, 01 Jan 1970 00:00:00 GMT", 0),
+            ("-1", None),
+            ("1.5", None),
+            ("", None),
+            ("soon", None),
+        ),
+        ("\u0661", None),
+    ],
+    ids=lambda said: str(said)[:30],
+)
+def test_retry_after_header_is_parsed(said: str, seconds: int | None) -> None:
+    response = EgressResponse(
+        503, {"retry-after": said}, b"", False, ip_address("8.8.8.8"), None, 0.1
+    )
+    delay = parse_retry_after(response, datetime(2026, 1, 1))
+    assert (None if delay is None else delay.total_seconds()) == seconds

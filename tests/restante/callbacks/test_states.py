@@ -1,0 +1,82 @@
+"""Test every transition of the callback state machine."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from restante.callbacks.callbacks import (
+    STATUS_TRANSITIONS,
+    CallbackTransition,
+    Status,
+    explain_invalid_transition,
+)
+
+# passed, failed: the challenge
+MATRIX = """
+            passed    failed   change approve reject   suspend   resume remove
+failed      pending   failed   failed -       rejected -         -      removed
+pending     pending   failed   failed active  rejected -         -      removed
+active      active    active   failed -       rejected suspended -      removed
+suspended   suspended suspended failed -      rejected -         active removed
+rejected    -         -        failed -       -        -         -      removed
+removed     -         -        -      -       -        -         -      -
+"""
+SHORT = {"failed": Status.CHALLENGE_FAILED, "pending": Status.PENDING_APPROVAL}
+SHORT_STEPS = {
+    "passed": CallbackTransition.CHALLENGE_PASSED,
+    "failed": CallbackTransition.CHALLENGE_FAILED,
+}
+
+
+def state(word: str) -> Status | None:
+    return None if word == "-" else SHORT.get(word) or Status(word)
+
+
+def cells() -> list[tuple[Status | None, CallbackTransition, Status | None]]:
+    head, *lines = [line.split() for line in MATRIX.strip().splitlines()]
+    steps = [SHORT_STEPS.get(word) or CallbackTransition(word) for word in head]
+    return [
+        (state(line[0]), step, state(to))
+        for line in lines
+        for step, to in zip(steps, line[1:], strict=True)
+    ]
+
+
+@pytest.mark.parametrize(("status", "step", "to"), cells())
+def test_transition_leads_to_expected_status(
+    status: Status | None, step: CallbackTransition, to: Status | None
+) -> None:
+    assert STATUS_TRANSITIONS.get((status, step)) is to
+
+
+def test_every_state_and_step_is_in_the_matrix() -> None:
+    assert len(cells()) == len(Status) * len(CallbackTransition)
+    assert set(STATUS_TRANSITIONS.values()) == set(Status)
+
+
+def test_only_approve_and_resume_activate_a_callback() -> None:
+    entered = {
+        step for (before, step), to in STATUS_TRANSITIONS.items() if to == "active" != before
+    }
+    assert entered == {CallbackTransition.APPROVE, CallbackTransition.RESUME}
+
+
+def test_invalid_transition_message_includes_a_remedy() -> None:
+    assert explain_invalid_transition(Status.REJECTED, CallbackTransition.APPROVE) == (
+        "The webhook cannot be approved, because its status is rejected. This action requires the "
+        "status pending_approval. To request approval again, the agent can change the webhook's "
+        "url, mode or projects, or register a new webhook."
+    )
+    refused = [
+        (status, step)
+        for status in Status
+        for step in CallbackTransition
+        if STATUS_TRANSITIONS.get((status, step)) is None
+    ]
+    for status, step in refused:
+        message = explain_invalid_transition(status, step)
+        assert re.match(rf"The webhook cannot be [a-z]+, because its status is {status}\.", message)
+        assert re.fullmatch(r".* requires the status [a-z_]+( or [a-z_]+)*\. [A-Z].*\.", message)
+        assert CallbackTransition.CHALLENGE_PASSED not in message
