@@ -48,12 +48,12 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class SessionTimeouts:
-    """How long an operator's console session lasts.
+    """How long a member's console session lasts.
 
     Attributes:
         idle: The time without activity after which it expires.
         lifetime: The time after sign-in at which it expires in any case.
-        sudo: How long sudo mode lasts after the operator has authenticated.
+        sudo: How long sudo mode lasts after the member has authenticated.
     """
 
     idle: timedelta = timedelta(minutes=30)
@@ -122,7 +122,7 @@ class EngineContext:
     Attributes:
         limits: The installation's limits.
         session_timeouts: How long console sessions last.
-        has_identity_provider: Whether operators must sign in through an identity provider.
+        has_identity_provider: Whether members must sign in through an identity provider.
         page_token_keys: The keys that sign page tokens, newest first. By default, tokens are valid
             only in this process.
         key_schedule: When signing keys rotate. Without it, they never do.

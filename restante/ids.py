@@ -35,7 +35,7 @@ class Prefix(StrEnum):
     ATTEMPT = "att"
     SOURCE = "src"
     KEY = "key"
-    OPERATOR = "opr"
+    MEMBER = "opr"
     ASSIGNMENT = "asg"
     ROOM = "room"
     SCHEDULE = "sch"

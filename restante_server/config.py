@@ -226,7 +226,7 @@ class Settings(BaseSettings):
 
     @property
     def oidc(self) -> oidc_settings.OidcConfig | None:
-        """The OpenID Connect configuration for operator sign-in, or None if there is none."""
+        """The OpenID Connect configuration for member sign-in, or None if there is none."""
         return oidc_settings.build_oidc_config(
             issuer=self.oidc_issuer,
             client_id=self.oidc_client_id,

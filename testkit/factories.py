@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante import models
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.enrollment import add_client_secret
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.ids import Prefix, decode_id, new_id
 from restante.inbox import cancel, retention, timers
@@ -85,10 +85,10 @@ class Tenant:
     service: Principal
 
     @property
-    def admin(self) -> Administrator:
+    def admin(self) -> AdminCaller:
         """The tenant's service, with every administrative scope."""
         by = AuditContext(Actor(ActorKind.SERVICE, self.service.public_id))
-        return Administrator(self.id, by, scopes=frozenset(TenantScope))
+        return AdminCaller(self.id, by, scopes=frozenset(TenantScope))
 
     def principal(self, kind: PrincipalKind, scopes: Iterable[Scope]) -> Principal:
         """Create an agent or service with the given scopes."""

@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention, timers
 from restante.inbox.cancel import cancel_for_removal
@@ -170,7 +170,7 @@ def retentions(large: Large) -> Iterator[Guard]:
 def states(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's list of one inbox's events, for each status."""
     inbox = large.inbox
-    who = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    who = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     overview = inbox.run(lambda s: read_inbox(s, who, inbox.agent.public_id))
     counts = partial(count_finished, agent=overview.agent)
     yield Guard("finished events", counts, LOOK + 2 * INBOX_COUNT_CAP, sorts=True)
@@ -188,7 +188,7 @@ def states(large: Large) -> Iterator[Guard]:
 def tables(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's table of inboxes."""
     inbox = large.inbox
-    who = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    who = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     counted = LOOK + 6 * INBOX_COUNT_CAP
     # Grouping reads each unfinished event and looks up its group.
     grouped = 2 * (large.amounts.pending + large.amounts.scheduled)

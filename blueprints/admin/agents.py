@@ -28,8 +28,8 @@ from restante.accounts.agents import (
 from restante.accounts.agents import pause_agent as set_agent_paused
 from restante.accounts.clients import Client, ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
+from restante.accounts.members import MAX_EMAIL_LENGTH
 from restante.accounts.names import MAX_NAME_LENGTH
-from restante.accounts.operators import MAX_EMAIL_LENGTH
 from restante.accounts.tenants import MAX_PENDING
 from restante.errors import LimitReached
 from restante.permissions.principal import PrincipalKind

@@ -59,7 +59,7 @@ class AuditQuery(ListQuery):
 class AuditActor(ResponseModel):
     """The person or program that performed an action."""
 
-    kind: Literal["agent", "service", "operator", "client", "command", "server", "application"] = (
+    kind: Literal["agent", "service", "member", "client", "command", "server", "application"] = (
         Field(
             description="The kind of actor. `client` is a caller whose identity was not verified."
         )

@@ -62,8 +62,8 @@ class Access:
             `agent:<project>:<action>` for any project.
         own_agent_only: Only the agent that the path names may call the route.
         public_reason: Why the route needs no token. Empty if the route is not public.
-        session: The route needs an operator's console session instead of a token.
-        permission: The permission that the operator's role must include, if any.
+        session: The route needs a member's console session instead of a token.
+        permission: The permission that the member's role must include, if any.
     """
 
     scopes: tuple[ScopeAction | TenantScope, ...] = ()
@@ -125,7 +125,7 @@ def public(reason: str) -> Access:
 
 
 def signed_in(permission: Permission | None = None) -> Access:
-    """Allow a signed-in operator whose role includes `permission`, if one is given."""
+    """Allow a signed-in member whose role includes `permission`, if one is given."""
     return Access(session=True, permission=permission)
 
 

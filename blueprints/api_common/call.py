@@ -21,7 +21,7 @@ from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
 from blueprints.api_common.admission import read_admitted
 from blueprints.api_common.body_limits import SMALL_BODY_BYTES
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
@@ -99,9 +99,9 @@ class ApiRequest:
         return build_audit_context(self.http_request, self.principal)
 
     @property
-    def admin(self) -> Administrator:
-        """The calling service, as the `Administrator` that administrative operations take."""
-        return Administrator.from_service(self.principal, self.audit)
+    def admin(self) -> AdminCaller:
+        """The calling service, as the `AdminCaller` that administrative operations take."""
+        return AdminCaller.from_service(self.principal, self.audit)
 
     def is_client_gone(self) -> bool:
         """Return whether the client has disconnected, and so cannot get the response."""

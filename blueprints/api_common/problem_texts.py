@@ -277,14 +277,14 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "inboxes. Each project of an inbox is counted separately. No events "
         "were published to any recipient.",
         "Publish more slowly and retry later. If the agent cannot keep up, run more workers or "
-        "ask the server's operator to raise `max_pending`. If the agent is no longer in "
+        "ask the server's administrator to raise `max_pending`. If the agent is no longer in "
         "use, stop publishing to it.",
         {"recipients": ["agt_0198c5a1f3de7c51a0b2c4d6e8f01234"]},
     ),
     "internal-error": ProblemText(
         "An unexpected error occurred on the server. Your request may have been valid.",
         "Retry with the same `Idempotency-Key`, `claim_id` or `claim_generation`. If the error "
-        "persists, give the `request_id` to the server's operator, who can find the cause in the "
+        "persists, give the `request_id` to the server's administrator, who can find the cause in the "
         "log.",
     ),
     "overloaded": ProblemText(

@@ -30,7 +30,7 @@ StoredResult = Annotated[
 
 
 class AnsweredBy(ResponseModel):
-    """The operator who answered a question in the console."""
+    """The member who answered a question in the console."""
 
     id: str
     email: str
@@ -48,7 +48,7 @@ StoredAnsweredBy = Annotated[
 class Producer(ResponseModel):
     """The publisher of an event, as recorded by the server."""
 
-    kind: Literal["agent", "service", "source", "server", "operator"] = Field(
+    kind: Literal["agent", "service", "source", "server", "member"] = Field(
         description="The kind of publisher. `server` marks events that Restante creates, such as "
         "delivery reports. `source` marks inbound webhooks."
     )

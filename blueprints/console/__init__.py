@@ -1,4 +1,4 @@
-"""The web console for operators.
+"""The web console for members.
 
 Pages use a session cookie instead of an access token, and every form works without JavaScript.
 Endpoints are named `console.<blueprint>.<view>`, for example `console.inboxes.show`.

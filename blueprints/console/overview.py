@@ -61,7 +61,7 @@ def index(session: Session) -> ResponseReturnValue:
         checklist=load_checklist(session, admin),
         offers_samples=is_local_demo()
         and current_user.can(Permission.GRANTS_WRITE)
-        and can_load_sample_data(session, current_user.operator),
+        and can_load_sample_data(session, current_user.member),
         show_all=show_all,
         summary=summary,
         alerts=alerts,
@@ -89,7 +89,7 @@ def load_samples(session: Session) -> ResponseReturnValue:
     """Fill the demo with sample data. On any other server, do nothing."""
     if is_local_demo():
         secrets = CallbackSecrets(app_state().settings.secret_keys)
-        load_sample_data(session, current_user.admin, current_user.operator, secrets)
+        load_sample_data(session, current_user.admin, current_user.member, secrets)
     return redirect(url_for(".index"), 303)
 
 

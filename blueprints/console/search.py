@@ -53,7 +53,7 @@ _PAGES = {
     Prefix.PROJECT: _Page("Projects", "projects.show", "slug", Permission.AGENTS_READ),
     Prefix.SOURCE: _Page("Inbound webhooks", "sources.show", "source_id", Permission.SOURCES_READ),
     Prefix.SCHEDULE: _Page("Schedules", "schedules.show", "schedule_id", Permission.SCHEDULES_READ),
-    Prefix.OPERATOR: _Page("Members", "members.show", "operator_id", Permission.OPERATORS_READ),
+    Prefix.MEMBER: _Page("Members", "members.show", "member_id", Permission.MEMBERS_READ),
     Prefix.CALLBACK: _Page(
         "Outbound webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ
     ),
@@ -67,7 +67,7 @@ _PAGES = {
 }
 _NAMED = (
     *(Prefix.AGENT, Prefix.SERVICE, Prefix.PROJECT),
-    *(Prefix.SOURCE, Prefix.SCHEDULE, Prefix.OPERATOR),
+    *(Prefix.SOURCE, Prefix.SCHEDULE, Prefix.MEMBER),
 )
 _EVENT_VALUES = {
     "type": ("Event types", "console.events.index"),

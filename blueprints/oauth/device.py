@@ -69,5 +69,5 @@ server.server.register_endpoint(_DeviceAuthorization)
 @blueprint.route(PATH, methods=clients.ALL_HTTP_METHODS)
 @requires(public("a device has no token before it logs in"))
 def device_authorization() -> Response:
-    """Return the device and user codes, and the URL where an operator approves the login."""
+    """Return the device and user codes, and the URL where a member approves the login."""
     return server.handle_oauth_request(lambda: server.server.create_endpoint_response(NAME))

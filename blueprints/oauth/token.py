@@ -109,7 +109,7 @@ class IssueTokenMixin:
         }
         if granted.refresh_token is None:
             return fields
-        # The client of a login may not know which agent the operator chose.
+        # The client of a login may not know which agent the member chose.
         name = load_client_name(server.current_session(), granted.client.principal_id)
         return fields | {"refresh_token": granted.refresh_token, "agent_name": name}
 

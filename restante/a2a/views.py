@@ -111,14 +111,14 @@ def _load_metadata(session: Session, tasks: Sequence[Task]) -> dict[bytes, Json]
     if not completed:
         return {}
     rows = session.execute(
-        select(A2AMessage.task_id, Answer.operator_id, Answer.email)
+        select(A2AMessage.task_id, Answer.member_id, Answer.email)
         .outerjoin(Answer, Answer.event_id == A2AMessage.event_id)
         .where(A2AMessage.task_id.in_(completed))
     )
     return {
-        row.task_id: {"metadata": {"answered_by": build_answered_by(row.operator_id, row.email)}}
+        row.task_id: {"metadata": {"answered_by": build_answered_by(row.member_id, row.email)}}
         for row in rows
-        if row.operator_id is not None
+        if row.member_id is not None
     }
 
 

@@ -19,8 +19,8 @@ from restante import models
 from restante.accounts.clients import Client, ClientStatus, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import ME
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import MAX_PENDING, check_server_limit
 from restante.accounts.throttle import NO_CLAIMS, notify_agent
@@ -133,7 +133,7 @@ _LIMIT_MAXIMUMS = {
 
 def add_agent(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     *,
     name: str,
     grants: Sequence[str] = (),
@@ -162,7 +162,7 @@ def add_agent(
 
 
 def change_agent(
-    session: Session, admin: Administrator, public_id: str, changes: Mapping[str, Any]
+    session: Session, admin: AdminCaller, public_id: str, changes: Mapping[str, Any]
 ) -> Client:
     """Update an agent's settings and return the agent.
 
@@ -203,7 +203,7 @@ def change_agent(
 
 
 def pause_agent(
-    session: Session, admin: Administrator, public_id: str, *, paused: bool = True
+    session: Session, admin: AdminCaller, public_id: str, *, paused: bool = True
 ) -> Client:
     """Pause or resume an agent, or raise NotFound.
 
@@ -223,7 +223,7 @@ def pause_agent(
 
 
 def pause_agents(
-    session: Session, admin: Administrator, public_ids: Collection[str], *, paused: bool
+    session: Session, admin: AdminCaller, public_ids: Collection[str], *, paused: bool
 ) -> int:
     """Pause or resume several agents together, and return how many now have that state.
 

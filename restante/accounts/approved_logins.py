@@ -1,4 +1,4 @@
-"""The device logins and browser logins that an operator approved.
+"""The device logins and browser logins that a member approved.
 
 A login is a credential of its agent and outlives its approver's access. So these functions let an
 administrator review and revoke the logins when the approver is disabled or demoted.
@@ -53,10 +53,10 @@ _LOGINS = RowLoader(
 
 
 def list_approved_logins(
-    session: Session, operator_id: bytes, *, limit: int | None = None
+    session: Session, member_id: bytes, *, limit: int | None = None
 ) -> list[ApprovedLogin]:
-    """Return the live logins that an operator approved, newest first, at most `limit` if given."""
-    return _list_logins(session, Login.approved_by == operator_id, limit)
+    """Return the live logins that a member approved, newest first, at most `limit` if given."""
+    return _list_logins(session, Login.approved_by == member_id, limit)
 
 
 def list_client_logins(session: Session, client_id: str) -> list[ApprovedLogin]:
@@ -84,15 +84,15 @@ def _list_logins(
 
 
 def revoke_approved_logins(
-    session: Session, operator_id: bytes, *, audit: AuditContext
+    session: Session, member_id: bytes, *, audit: AuditContext
 ) -> list[ApprovedLogin]:
-    """Revoke every live login that an operator approved, audit each, and return them.
+    """Revoke every live login that a member approved, audit each, and return them.
 
     Their refresh tokens and access tokens stop working at once.
     """
-    cancel_unused_approvals(session, operator_id)
-    logins = list_approved_logins(session, operator_id)
-    approver = encode_id(Prefix.OPERATOR, operator_id)
+    cancel_unused_approvals(session, member_id)
+    logins = list_approved_logins(session, member_id)
+    approver = encode_id(Prefix.MEMBER, member_id)
     return revoke_logins(session, logins, f"approved by {approver}", audit=audit)
 
 
@@ -114,17 +114,17 @@ def revoke_logins(
     return revoked
 
 
-def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
-    """Cancel an operator's approvals of devices and clients that have not fetched their tokens yet.
+def cancel_unused_approvals(session: Session, member_id: bytes) -> None:
+    """Cancel a member's approvals of devices and clients that have not fetched their tokens yet.
 
-    Otherwise such an approval could become a login after the operator's logins were reviewed.
+    Otherwise such an approval could become a login after the member's logins were reviewed.
     """
     device = DeviceAuthorization
     session.execute(
         update(DeviceAuthorization)
         .where(
             device.expires_at > database_now(session),
-            device.decided_by == operator_id,
+            device.decided_by == member_id,
             device.status == "approved",
         )
         .values(status="denied")
@@ -133,7 +133,7 @@ def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
     session.execute(
         delete(AuthorizationCode).where(
             code.expires_at > database_now(session),
-            code.approved_by == operator_id,
+            code.approved_by == member_id,
             code.family_id.is_(None),
         )
     )

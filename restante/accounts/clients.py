@@ -14,6 +14,7 @@ from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import find_client_id
 from restante.accounts.offboarding import (
     close_inbox,
@@ -21,7 +22,6 @@ from restante.accounts.offboarding import (
     release_rooms,
     retire_webhooks_and_keys,
 )
-from restante.accounts.operators import Administrator
 from restante.accounts.revocation import mark_revoked
 from restante.accounts.throttle import Throttle
 from restante.audit.entries import Action
@@ -98,7 +98,7 @@ CLIENTS = RowLoader(
 
 def list_clients(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     kind: PrincipalKind,
     *,
     limit: int,
@@ -202,7 +202,7 @@ def removed_error(kind: PrincipalKind) -> NotFound:
 
 
 def read_client(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str
 ) -> Client:
     """Check the administrator's permission and return a client, or raise NotFound."""
     admin.require(Permission.AGENTS_READ)
@@ -228,7 +228,7 @@ _ACTIONS: Mapping[tuple[PrincipalKind, ClientStatus], Action] = {
 
 def set_status(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     kind: PrincipalKind,
     public_id: str,
     status: ClientStatus,

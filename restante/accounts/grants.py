@@ -14,7 +14,7 @@ from sqlalchemy import ColumnElement, delete, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action
@@ -126,7 +126,7 @@ def list_publishable_projects(session: Session, client: Principal) -> list[str]:
     ]
 
 
-def read_grants(session: Session, admin: Administrator, public_id: str) -> list[str]:
+def read_grants(session: Session, admin: AdminCaller, public_id: str) -> list[str]:
     """Return an agent's grants as sorted strings, or raise NotFound."""
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
     agent = find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
@@ -135,7 +135,7 @@ def read_grants(session: Session, admin: Administrator, public_id: str) -> list[
 
 def replace_grants(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     public_id: str,
     grants: Sequence[str],
     *,
@@ -203,7 +203,7 @@ MAX_REASON_LENGTH = 480
 
 def change_grants(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     public_id: str,
     *,
     added: Iterable[Scope] = (),
@@ -243,7 +243,7 @@ def group_by_project(scopes: Collection[Scope]) -> dict[str, list[ScopeAction]]:
 
 def list_agent_grants(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     *,
     limit: int,
     token: str | None = None,

@@ -72,7 +72,7 @@ _CALLBACK_NAME = (
     .scalar_subquery()
 )
 _NAME_SOURCES = (
-    ((Prefix.OPERATOR,), Member.__table__, Member.operator_id, Member.email),
+    ((Prefix.MEMBER,), Member.__table__, Member.member_id, Member.email),
     ((Prefix.AGENT, Prefix.SERVICE), Client.__table__, Client.principal_id, Client.name),
     ((Prefix.PROJECT,), Project.__table__, Project.project_id, Project.slug),
     ((Prefix.CALLBACK,), Callback.__table__, Callback.callback_id, _CALLBACK_NAME),
@@ -86,7 +86,7 @@ def display_names(
 ) -> dict[str, str]:
     """Map public ids to display names, leaving out ids that do not belong to the tenant.
 
-    An operator's display name is their email address. A callback is named after its agent.
+    A member's display name is their email address. A callback is named after its agent.
     """
     public_ids = {text for text in ids if text}
     names: dict[str, str] = {}
@@ -144,12 +144,12 @@ def derive_unknown_id(name: str) -> bytes:
 
 
 def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None:
-    """Return the public id of the operator, else agent, else service with this email or name."""
+    """Return the public id of the member, else agent, else service with this email or name."""
     row_id = session.scalar(
-        select(Member.operator_id).filter_by(tenant_id=tenant_id, email=name.lower())
+        select(Member.member_id).filter_by(tenant_id=tenant_id, email=name.lower())
     )
     if row_id is not None:
-        return encode_id(Prefix.OPERATOR, row_id)
+        return encode_id(Prefix.MEMBER, row_id)
     for kind in CLIENT_KINDS:
         if (row_id := find_client_id(session, tenant_id, kind, name)) is not None:
             return encode_id(kind.prefix, row_id)

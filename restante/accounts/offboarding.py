@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id, new_id
 from restante.lifecycle import RECIPIENT_REMOVED
@@ -24,7 +24,7 @@ CREATOR_INACTIVE = (
 )
 
 
-def pause_schedules(session: Session, admin: Administrator, creator: str) -> None:
+def pause_schedules(session: Session, admin: AdminCaller, creator: str) -> None:
     """Pause and audit the running schedules of the client with this public id.
 
     A schedule outlives the credential that created it, which may have been stolen.
@@ -41,7 +41,7 @@ def pause_schedules(session: Session, admin: Administrator, creator: str) -> Non
         admin.record(session, Action.SCHEDULE_PAUSE, target, reason=CREATOR_INACTIVE)
 
 
-def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None:
+def close_inbox(session: Session, admin: AdminCaller, agent_id: bytes) -> None:
     """Close a removed agent's inbox, and start the job that cancels its events, if it ever had any.
 
     The update waits for concurrent publishers, so the job finds their events. `quarantine.runner`

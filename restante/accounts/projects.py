@@ -19,8 +19,8 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts import caps
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import check_slug
-from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
@@ -158,7 +158,7 @@ class ProjectSettings:
 
     Attributes:
         max_hops: An event with more hops than this starts in quarantine.
-        keep_payload_seconds: How long operators can read the payload of a completed event.
+        keep_payload_seconds: How long members can read the payload of a completed event.
         max_attempts: The default attempts of new events, or None for the server's setting.
         backoff: Their default `base_seconds` and `max_seconds`, or None for the default delays.
         created_at: The creation time in UTC.
@@ -180,7 +180,7 @@ _SETTINGS = RowLoader(ProjectSettings, models.accounts.Project.__table__)
 
 
 def add_project(
-    session: Session, admin: Administrator, slug: str, *, keep_payload_seconds: int = 0
+    session: Session, admin: AdminCaller, slug: str, *, keep_payload_seconds: int = 0
 ) -> ProjectSettings:
     """Create a project on behalf of an administrator, or raise ValidationFailed."""
     admin.require(Permission.AGENTS_WRITE)
@@ -191,7 +191,7 @@ def add_project(
 
 
 def read_project(
-    session: Session, admin: Administrator, slug: str, *, locked: bool = False
+    session: Session, admin: AdminCaller, slug: str, *, locked: bool = False
 ) -> ProjectSettings:
     """Return a project's settings, or raise NotFound. `locked` locks the row for an update."""
     admin.require(Permission.AGENTS_READ)
@@ -199,7 +199,7 @@ def read_project(
 
 
 def list_projects(
-    session: Session, admin: Administrator, *, limit: int, token: str | None = None
+    session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
 ) -> Page[ProjectSettings]:
     """Return a page of the tenant's projects, or raise PageTokenInvalid."""
     admin.require(Permission.AGENTS_READ)
@@ -212,7 +212,7 @@ def list_projects(
 
 
 def change_project(
-    session: Session, admin: Administrator, slug: str, changes: Mapping[str, Any]
+    session: Session, admin: AdminCaller, slug: str, changes: Mapping[str, Any]
 ) -> ProjectSettings:
     """Update a project's settings and return them.
 
@@ -297,7 +297,7 @@ _SETTING_NAMES = (
 
 
 def _find_settings(
-    session: Session, admin: Administrator, slug: str, *, locked: bool = False
+    session: Session, admin: AdminCaller, slug: str, *, locked: bool = False
 ) -> ProjectSettings:
     if not SLUG.fullmatch(slug):  # No project can have this slug.
         raise NotFound

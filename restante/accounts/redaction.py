@@ -1,4 +1,4 @@
-"""Hide the payload values that a tenant does not want its operators to see.
+"""Hide the payload values that a tenant does not want its members to see.
 
 A rule is a JSON Pointer (RFC 6901) in which `*` matches every field or array element. Redaction
 works on the JSON text, so all other tokens stay exactly as they were received.
@@ -57,7 +57,7 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class RedactedJson:
-    """Stored JSON that an operator may read only through the tenant's rules.
+    """Stored JSON that a member may read only through the tenant's rules.
 
     Redaction is slow, so read only what is shown, and outside a transaction.
 
@@ -90,7 +90,7 @@ class RedactedJson:
             return f"{MARK}{self.rules[0]}{MARK}".encode()
 
     def _list_hidden_paths(self) -> list[str]:
-        """Return the paths that an operator may not read. Raises ValueError for invalid JSON.
+        """Return the paths that a member may not read. Raises ValueError for invalid JSON.
 
         Rules cannot describe a copy of another event's data, or a webhook's body that is kept as
         text. Any rule therefore hides both. Rules also apply inside a question's proposal and its

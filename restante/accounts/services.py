@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.errors import InsufficientScope, ValidationFailed
@@ -44,7 +44,7 @@ def create_service(
 
 
 def add_service(
-    session: Session, admin: Administrator, *, name: str, scopes: Sequence[str]
+    session: Session, admin: AdminCaller, *, name: str, scopes: Sequence[str]
 ) -> EnrolledClient:
     """Create a service on behalf of an administrator, and return it with its secret.
 
@@ -64,7 +64,7 @@ def add_service(
     return create_service(session, admin.tenant_id, name=name, scopes=scopes, audit=admin.audit)
 
 
-def _require_own_scopes(admin: Administrator, requested: Sequence[Scope]) -> None:
+def _require_own_scopes(admin: AdminCaller, requested: Sequence[Scope]) -> None:
     for index, scope in enumerate(requested):
         if isinstance(scope, ProjectScope) and scope.project == "*":
             raise ValidationFailed.at(
@@ -76,7 +76,7 @@ def _require_own_scopes(admin: Administrator, requested: Sequence[Scope]) -> Non
             raise InsufficientScope(str(scope))
 
 
-def _has_scope(admin: Administrator, scope: Scope) -> bool:
+def _has_scope(admin: AdminCaller, scope: Scope) -> bool:
     if scope in admin.scopes:
         return True
     # The tenant-wide publish scope covers every project.

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.caps import lock_tenant_row
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -50,10 +50,10 @@ def set_suspended(
 
 
 def change_suspension(
-    session: Session, operator: Operator, id_or_name: str, *, suspended: bool, audit: AuditContext
+    session: Session, member: Member, id_or_name: str, *, suspended: bool, audit: AuditContext
 ) -> Tenant:
-    """Suspend or resume a tenant for a platform operator. Raises PermissionDenied or NotFound."""
-    require(operator.role, Permission.TENANTS_SUSPEND if suspended else Permission.TENANTS_WRITE)
+    """Suspend or resume a tenant for a platform member. Raises PermissionDenied or NotFound."""
+    require(member.role, Permission.TENANTS_SUSPEND if suspended else Permission.TENANTS_WRITE)
     return set_suspended(session, id_or_name, suspended=suspended, audit=audit)[0]
 
 

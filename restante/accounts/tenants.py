@@ -1,6 +1,6 @@
 """Create, list and configure tenants. No data crosses from one tenant to another.
 
-Platform operators can see which tenants exist and how large they are, but never their content.
+Platform members can see which tenants exist and how large they are, but never their content.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from sqlalchemy import ColumnElement, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
+from restante.accounts.members import AdminCaller, Member
 from restante.accounts.names import check_name
-from restante.accounts.operators import Administrator, Operator
 from restante.accounts.origins import check_origins
 from restante.accounts.redaction import check_rules
 from restante.audit.chain import record
@@ -131,7 +131,7 @@ def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     return bool(session.execute(query).scalar_one())
 
 
-def dismiss_checklist(session: Session, admin: Administrator) -> None:
+def dismiss_checklist(session: Session, admin: AdminCaller) -> None:
     """Hide the console's first-run checklist for good. Dismissing it again changes nothing."""
     admin.require(Permission.SETTINGS_WRITE)
     result = change_rows(
@@ -177,15 +177,15 @@ _SUMMARIES = RowLoader(
 
 
 def list_tenants(
-    session: Session, operator: Operator, *, limit: int, token: str | None = None
+    session: Session, member: Member, *, limit: int, token: str | None = None
 ) -> Page[TenantSummary]:
     """Return a page of tenants, ordered by name.
 
     Raises:
-        PermissionDenied: The operator may not read tenants.
+        PermissionDenied: The member may not read tenants.
         PageTokenInvalid: `token` does not belong to this query.
     """
-    require(operator.role, Permission.TENANTS_READ)
+    require(member.role, Permission.TENANTS_READ)
     return load_tenant_page(session, limit=limit, token=token)
 
 
@@ -202,14 +202,14 @@ def load_tenant_page(
 
 def add_tenant(
     session: Session,
-    operator: Operator,
+    member: Member,
     name: str,
     *,
     require_signatures: bool,
     audit: AuditContext,
 ) -> Tenant:
-    """Create a tenant on behalf of a platform operator. Raises PermissionDenied or ValidationFailed."""
-    require(operator.role, Permission.TENANTS_WRITE)
+    """Create a tenant on behalf of a platform member. Raises PermissionDenied or ValidationFailed."""
+    require(member.role, Permission.TENANTS_WRITE)
     return create_tenant(session, name, require_signatures=require_signatures, audit=audit)
 
 
@@ -256,7 +256,7 @@ _SETTINGS = RowLoader(
 )
 
 
-def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ...]:
+def load_redacted_paths(session: Session, admin: AdminCaller) -> tuple[str, ...]:
     """Return the payload paths to hide from the caller. Services and tenant admins see everything."""
     if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
         return ()
@@ -264,9 +264,7 @@ def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ..
     return tuple(orjson.loads(session.scalar(query) or "[]"))
 
 
-def read_settings(
-    session: Session, admin: Administrator, *, locked: bool = False
-) -> TenantSettings:
+def read_settings(session: Session, admin: AdminCaller, *, locked: bool = False) -> TenantSettings:
     """Return the settings of the caller's tenant. `locked` locks the row for an update."""
     admin.require(Permission.SETTINGS_WRITE)
     query = _SETTINGS.select().where(models.accounts.Tenant.tenant_id == admin.tenant_id)
@@ -274,7 +272,7 @@ def read_settings(
 
 
 def change_settings(
-    session: Session, admin: Administrator, changes: Mapping[str, Any]
+    session: Session, admin: AdminCaller, changes: Mapping[str, Any]
 ) -> TenantSettings:
     """Update the settings named in `changes`, and return all settings.
 

@@ -58,11 +58,11 @@ class Action(StrEnum):
     CLIENT_REMOVE = "client.remove"
     CLIENT_APPROVE = "client.approve"
     CLIENT_DENY = "client.deny"
-    OPERATOR_INVITE = "operator.invite"
-    OPERATOR_BIND = "operator.bind"
-    OPERATOR_UPDATE = "operator.update"
-    OPERATOR_DISABLE = "operator.disable"
-    OPERATOR_ENABLE = "operator.enable"
+    MEMBER_INVITE = "member.invite"
+    MEMBER_BIND = "member.bind"
+    MEMBER_UPDATE = "member.update"
+    MEMBER_DISABLE = "member.disable"
+    MEMBER_ENABLE = "member.enable"
     LINK_CREATE = "link.create"
     PASSKEY_CREATE = "passkey.create"
     PASSKEY_RENAME = "passkey.rename"
@@ -127,7 +127,7 @@ class ActorKind(StrEnum):
 
     AGENT = "agent"
     SERVICE = "service"
-    OPERATOR = "operator"
+    MEMBER = "member"
     CLIENT = "client"  # A client whose identity is not verified.
     COMMAND = "command"  # The `restante` command. The id is the user who ran it.
     SERVER = "server"  # The server itself, on a schedule or at a limit.

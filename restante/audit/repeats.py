@@ -31,7 +31,7 @@ MAX_COUNTERS = 20_000
 """A window ends early when it has this many counters."""
 SUMMARIES_PER_TRANSACTION = 200
 
-_TRUSTED_ACTORS = (ActorKind.OPERATOR, ActorKind.COMMAND, ActorKind.APPLICATION)
+_TRUSTED_ACTORS = (ActorKind.MEMBER, ActorKind.COMMAND, ActorKind.APPLICATION)
 _SELF_SERVICE_ACTIONS = (
     Action.SCHEDULE_CREATE,
     Action.SCHEDULE_UPDATE,

@@ -2,7 +2,7 @@
 
 A client authenticates at the token endpoint with a client secret or a registered public key. Device
 logins are credentials too, so administrators list and revoke them in the same way. Functions that
-take an `Administrator` also raise the errors of `Administrator.require`.
+take an `AdminCaller` also raise the errors of `AdminCaller.require`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from restante import models
 from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import CLIENT_SECRET, add_client_secret
 from restante.accounts.grants import get_grants
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.auth.oauth.assertions import PUBLIC_JWK
 from restante.auth.oauth.refresh_tokens import extend_family, set_lost_at
@@ -124,7 +124,7 @@ class Credential:
 
 def list_credentials(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     kind: PrincipalKind,
     public_id: str,
     *,
@@ -154,7 +154,7 @@ def load_usable_credentials(
 
 
 def read_credential(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, credential_id: str
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str, credential_id: str
 ) -> Credential:
     """Return a credential, even if it is revoked or expired. Raises NotFound."""
     admin.require(Permission.CREDENTIALS_WRITE, Permission.AGENTS_READ)
@@ -163,7 +163,7 @@ def read_credential(
 
 
 def add_secret(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str
 ) -> Credential:
     """Create another client secret. Existing secrets stay valid.
 
@@ -184,7 +184,7 @@ def add_secret(
 
 
 def rotate_secret(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, *, keep_old: bool
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str, *, keep_old: bool
 ) -> tuple[Credential, list[str]]:
     """Create a client secret, and revoke all others with their tokens unless `keep_old` is set.
 
@@ -200,7 +200,7 @@ def rotate_secret(
 
 
 def revoke_old_secrets(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, *, keep: int = 1
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str, *, keep: int = 1
 ) -> list[str]:
     """Revoke all client secrets but the `keep` newest, and return their public ids."""
     admin.require(Permission.CREDENTIALS_WRITE)
@@ -218,7 +218,7 @@ def revoke_old_secrets(
 
 def add_key(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     kind: PrincipalKind,
     public_id: str,
     *,
@@ -251,7 +251,7 @@ def add_key(
     return _audit_and_load(session, admin, client, raw_id, PUBLIC_JWK)
 
 
-def extend_login(session: Session, admin: Administrator, agent_id: str, credential_id: str) -> bool:
+def extend_login(session: Session, admin: AdminCaller, agent_id: str, credential_id: str) -> bool:
     """Make a login last for 90 days from now. Return False if the credential is not a live login.
 
     The required permissions are those of `add_key`. Raises NotFound.
@@ -266,7 +266,7 @@ def extend_login(session: Session, admin: Administrator, agent_id: str, credenti
 
 
 def revoke_credential(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str, credential_id: str
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str, credential_id: str
 ) -> datetime:
     """Revoke a credential with its tokens, signing keys and device login.
 
@@ -302,7 +302,7 @@ def revoke_credential(
 
 
 def _lock_for_new_credential(
-    session: Session, admin: Administrator, kind: PrincipalKind, public_id: str
+    session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str
 ) -> Client:
     """Lock the client and check that the administrator may create a credential for it.
 
@@ -321,7 +321,7 @@ def _limit_error(client: Client, limit: int, noun: str) -> TooManyKeys:
 
 
 def _audit_and_load(
-    session: Session, admin: Administrator, client: Client, raw_id: bytes, kind: str
+    session: Session, admin: AdminCaller, client: Client, raw_id: bytes, kind: str
 ) -> Credential:
     name = encode_id(Prefix.KEY, raw_id)
     admin.record(session, Action.CREDENTIAL_CREATE, client.public_id, reason=f"{kind} {name}")

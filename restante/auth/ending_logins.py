@@ -9,7 +9,7 @@ from sqlalchemy import or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.auth.audiences import Audience
 from restante.ids import Prefix, PublicIdProperty
 from restante.models.accounts import Client
@@ -48,9 +48,7 @@ _LOGINS = RowLoader(
 )
 
 
-def list_ending_logins(
-    session: Session, administrator: Administrator, *, limit: int
-) -> list[EndingLogin]:
+def list_ending_logins(session: Session, admin: AdminCaller, *, limit: int) -> list[EndingLogin]:
     """Return up to `limit` logins of active agents that have ended or end within 7 days.
 
     The latest expiry comes first, so that old logins cannot hide a new problem. A login that was
@@ -59,7 +57,7 @@ def list_ending_logins(
     A login is left out if its device has logged in again and has not used it since. MCP clients
     abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     now, login, newer = database_now(session), Login, Login.__table__.alias("newer").c
     soon = now + LOGIN_WARNING
     replacement = select(newer.family_id).where(
@@ -73,7 +71,7 @@ def list_ending_logins(
         .join(Credential, Credential.credential_id == login.family_id)
         .join(Client, Client.principal_id == login.principal_id)
         .where(
-            login.tenant_id == administrator.tenant_id,
+            login.tenant_id == admin.tenant_id,
             login.lost_at.is_not(None)
             | ((login.expires_at <= soon) & Credential.revoked_at.is_(None)),
             or_(login.audience == Audience.API.value, login.refreshed_at > now - LOGIN_WARNING),

@@ -17,7 +17,7 @@ from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action, AuditOutcome
 from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.errors import ValidationFailed
@@ -162,7 +162,7 @@ class TriageJob:
 
     @property
     def can_be_stopped(self) -> bool:
-        """Whether an operator may stop the job. Nothing else would end a removed agent's events."""
+        """Whether a member may stop the job. Nothing else would end a removed agent's events."""
         return self.action is not TriageAction.CANCEL or self.agent_id is None
 
     @property
@@ -188,11 +188,9 @@ class SelectionChanged(ValidationFailed):
     """The selection has changed since the dry run, so no job was started."""
 
 
-def preview_job(
-    session: Session, administrator: Administrator, request: TriageRequest
-) -> TriageJob:
+def preview_job(session: Session, admin: AdminCaller, request: TriageRequest) -> TriageJob:
     """Return what the job would do now, without changing anything (a dry run)."""
-    selection = _select_events(session, administrator, request)
+    selection = _select_events(session, admin, request)
     event_ids = _eligible_ids(request, selection)
     by_inbox = Counter(selection.recipients[event_id] for event_id in event_ids)
     return replace(
@@ -205,7 +203,7 @@ def preview_job(
     )
 
 
-def start_job(session: Session, administrator: Administrator, request: TriageRequest) -> bytes:
+def start_job(session: Session, admin: AdminCaller, request: TriageRequest) -> bytes:
     """Create a job that is due immediately, and return its id.
 
     Raises:
@@ -214,7 +212,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         SelectionChanged: The number of events differs from `request.expected`.
         PermissionDenied: The caller lacks the permission, or amends a payload that is redacted.
     """
-    selection = _select_events(session, administrator, request)
+    selection = _select_events(session, admin, request)
     summary = _summarize(request, selection)
     if request.expected is not None and request.expected != summary.total:
         raise SelectionChanged.at(
@@ -225,7 +223,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
     canary = request.canary and request.action is TriageAction.REDRIVE
     job_id = insert_job(
         session,
-        administrator,
+        admin,
         request.action,
         request.reason,
         has_work=summary.total > 0,
@@ -240,7 +238,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         for n, event_id in enumerate(_eligible_ids(request, selection))
     ]
     insert_many(session, BulkJobItem, items)
-    administrator.record(
+    admin.record(
         session,
         _AUDIT_ACTIONS[request.action],
         encode_id(Prefix.JOB, job_id),
@@ -251,7 +249,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
 
 def insert_job(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     action: TriageAction,
     reason: str,
     *,
@@ -259,11 +257,11 @@ def insert_job(
     **columns: Any,
 ) -> bytes:
     """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
-    job_id, now, actor = new_id(), database_now(session), administrator.audit.actor
+    job_id, now, actor = new_id(), database_now(session), admin.audit.actor
     session.execute(
         insert(BulkJob).values(
             job_id=job_id,
-            tenant_id=administrator.tenant_id,
+            tenant_id=admin.tenant_id,
             action=action,
             state=JobState.RUNNING if has_work else JobState.COMPLETED,
             reason=reason,
@@ -278,22 +276,22 @@ def insert_job(
     return job_id
 
 
-def read_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
+def read_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> TriageJob:
     """Return one of the tenant's jobs, or raise NotFound."""
-    administrator.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
-    job = _get_job(session, administrator.tenant_id, job_id)
-    administrator.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
+    admin.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
+    job = _get_job(session, admin.tenant_id, job_id)
+    admin.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
     return job
 
 
-def cancel_job(session: Session, administrator: Administrator, job_id: bytes | None) -> TriageJob:
+def cancel_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> TriageJob:
     """Stop a running job and return it. A job that has ended is left unchanged.
 
     Raises:
         ValidationFailed: The job is cancelling the events of a removed agent.
     """
-    found = _get_job(session, administrator.tenant_id, job_id)
-    administrator.require(REQUIRED_PERMISSIONS[found.action])
+    found = _get_job(session, admin.tenant_id, job_id)
+    admin.require(REQUIRED_PERMISSIONS[found.action])
     if found.state == JobState.RUNNING and not found.can_be_stopped:
         raise ValidationFailed.at(
             "job_id", "cancels the events of a removed agent and cannot be stopped. Let it finish."
@@ -310,8 +308,8 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
         .values(amended_payload=None),
     )
     if ended:
-        administrator.record(session, Action.JOB_CANCEL, found.public_id)
-    return _get_job(session, administrator.tenant_id, job_id)
+        admin.record(session, Action.JOB_CANCEL, found.public_id)
+    return _get_job(session, admin.tenant_id, job_id)
 
 
 def _format_total(total: int, *, canary: bool) -> str:
@@ -325,13 +323,11 @@ def build_end_values(state: JobState, now: datetime) -> dict[str, Any]:
     return {"state": state, "finished_at": now, "due_at": None}
 
 
-def _select_events(
-    session: Session, administrator: Administrator, request: TriageRequest
-) -> TriageSelection:
-    tenant_id, to_run = administrator.tenant_id, request.action is not TriageAction.DISCARD
-    administrator.require(REQUIRED_PERMISSIONS[request.action])
+def _select_events(session: Session, admin: AdminCaller, request: TriageRequest) -> TriageSelection:
+    tenant_id, to_run = admin.tenant_id, request.action is not TriageAction.DISCARD
+    admin.require(REQUIRED_PERMISSIONS[request.action])
     if request.action is TriageAction.AMEND:
-        check_may_amend(session, administrator)
+        check_may_amend(session, admin)
     if isinstance(request.chosen, WaitingFilter):
         return select_waiting(session, tenant_id, request.chosen)
     if isinstance(request.chosen, FailureFilter):
@@ -394,31 +390,29 @@ _COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", 
 
 
 def list_jobs(
-    session: Session, administrator: Administrator, *, limit: int, token: str | None = None
+    session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
 ) -> Page[TriageJob]:
     """Return a page of the tenant's jobs, newest first."""
-    administrator.require(Permission.QUARANTINE_READ)
-    list_key = ("jobs", administrator.tenant_id.hex())
-    query = JOBS.select().where(BulkJob.tenant_id == administrator.tenant_id)
+    admin.require(Permission.QUARANTINE_READ)
+    list_key = ("jobs", admin.tenant_id.hex())
+    query = JOBS.select().where(BulkJob.tenant_id == admin.tenant_id)
     page = fetch_page(
         session, query, list_key, by=BulkJob.job_id, limit=limit, token=token, descending=True
     )
     return page.map(JOBS.build)
 
 
-def find_cancelling_actor(
-    session: Session, administrator: Administrator, job: TriageJob
-) -> str | None:
+def find_cancelling_actor(session: Session, admin: AdminCaller, job: TriageJob) -> str | None:
     """Return the actor who cancelled the job, according to the audit log.
 
     The result is an `opr_…` or `svc_…` id, or the actor's kind if it has no id. It is None if the
     job was not cancelled by an actor.
     """
-    administrator.require(Permission.QUARANTINE_READ)
+    admin.require(Permission.QUARANTINE_READ)
     if job.state is not JobState.CANCELLED or job.stop_reason is not None:
         return None
     query = select(func.coalesce(AuditEntry.actor_id, AuditEntry.actor_kind)).where(
-        AuditEntry.chain_id == administrator.tenant_id,
+        AuditEntry.chain_id == admin.tenant_id,
         AuditEntry.action == Action.JOB_CANCEL.value,
         AuditEntry.target == job.public_id,
         AuditEntry.outcome == AuditOutcome.DONE.value,

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.bulk.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.models.inbox import EventFailure
@@ -49,7 +49,7 @@ class JobProgress:
 
 def list_job_progress(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     target: FailureFilter | Sequence[bytes | None] | None = None,
     *,
     job_id: bytes | None = None,
@@ -62,10 +62,8 @@ def list_job_progress(
     `target` is a filter or event ids that restrict which events are counted. Pass `job_id` to
     report only this job.
     """
-    administrator.require(Permission.QUARANTINE_READ)
-    query = JOBS.select().where(
-        BulkJob.tenant_id == administrator.tenant_id, BulkJob.due_at.is_not(None)
-    )
+    admin.require(Permission.QUARANTINE_READ)
+    query = JOBS.select().where(BulkJob.tenant_id == admin.tenant_id, BulkJob.due_at.is_not(None))
     if job_id is not None:
         query = query.where(BulkJob.job_id == job_id)
     query = query.where(BulkJob.action.in_(sorted(QUARANTINE_ACTIONS)))

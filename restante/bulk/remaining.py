@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import delete, func, insert, literal, select, true, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.bulk import jobs
 from restante.ids import Prefix, encode_id
@@ -33,7 +33,7 @@ PRUNE_BATCH_SIZE = 10
 """The number of jobs to delete per transaction. Each can have 50,000 remaining events."""
 
 
-def skip_canary(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
+def skip_canary(session: Session, admin: AdminCaller, job_id: bytes | None) -> None:
     """Let a job process its remaining events without waiting for its first event.
 
     A job that is not waiting is left unchanged.
@@ -41,8 +41,8 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
     Raises:
         NotFound: The tenant has no such job.
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
-    job, now = jobs.find_job_row(session, administrator.tenant_id, job_id), database_now(session)
+    admin.require(Permission.EVENTS_REDRIVE)
+    job, now = jobs.find_job_row(session, admin.tenant_id, job_id), database_now(session)
     resumed = change_rows(
         session,
         update(BulkJob)
@@ -51,11 +51,11 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
         .values(resumed_at=now, due_at=now),
     )
     if resumed:
-        _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the first event")
+        _audit(session, admin, Action.JOB_CONTINUE, job, "Did not wait for the first event")
 
 
 def continue_job(
-    session: Session, administrator: Administrator, job_id: bytes | None, *, canary: bool = False
+    session: Session, admin: AdminCaller, job_id: bytes | None, *, canary: bool = False
 ) -> bytes | None:
     """Start a job for the events that a stopped job did not reach, at the same rate.
 
@@ -68,8 +68,8 @@ def continue_job(
     Raises:
         NotFound: The tenant has no such job.
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
-    job = jobs.find_job_row(session, administrator.tenant_id, job_id)
+    admin.require(Permission.EVENTS_REDRIVE)
+    job = jobs.find_job_row(session, admin.tenant_id, job_id)
     if job.state != jobs.JobState.CANCELLED:
         return None
     # Lock order: the job's items, then the job. The first item serves as the lock of the list.
@@ -87,7 +87,7 @@ def continue_job(
     total = session.execute(select(func.count()).where(is_remaining)).scalar_one()
     new_id = jobs.insert_job(
         session,
-        administrator,
+        admin,
         jobs.TriageAction(job.action),
         job.reason,
         forced=job.forced,
@@ -102,18 +102,18 @@ def continue_job(
     )
     _drop_remaining(session, job.job_id, continued_as=new_id)
     reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
-    _audit(session, administrator, Action.JOB_CONTINUE, job, reason)
+    _audit(session, admin, Action.JOB_CONTINUE, job, reason)
     return new_id
 
 
-def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | None) -> None:
+def dismiss_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> None:
     """Remove a stopped job from the alerts. Its remaining events can still be redriven.
 
     Raises:
         NotFound: The tenant has no such job.
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
-    job = jobs.find_job_row(session, administrator.tenant_id, job_id)
+    admin.require(Permission.EVENTS_REDRIVE)
+    job = jobs.find_job_row(session, admin.tenant_id, job_id)
     dismissed = change_rows(
         session,
         update(BulkJob)
@@ -121,15 +121,13 @@ def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | 
         .values(needs_attention=False),
     )
     if dismissed:
-        _audit(session, administrator, Action.JOB_DISMISS, job)
+        _audit(session, admin, Action.JOB_DISMISS, job)
 
 
-def list_stopped_jobs(
-    session: Session, administrator: Administrator, *, limit: int
-) -> list[jobs.TriageJob]:
+def list_stopped_jobs(session: Session, admin: AdminCaller, *, limit: int) -> list[jobs.TriageJob]:
     """Return the jobs that their first event stopped and that need a decision, newest first."""
-    administrator.require(Permission.QUARANTINE_READ)
-    query = jobs.JOBS.select().where(*_needs_attention(administrator.tenant_id))
+    admin.require(Permission.QUARANTINE_READ)
+    query = jobs.JOBS.select().where(*_needs_attention(admin.tenant_id))
     return jobs.JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(limit))
 
 
@@ -181,7 +179,7 @@ def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
 
 
 def _audit(
-    session: Session, admin: Administrator, action: Action, job: Any, reason: str | None = None
+    session: Session, admin: AdminCaller, action: Action, job: Any, reason: str | None = None
 ) -> None:
     target = encode_id(Prefix.JOB, job.job_id)
     admin.record(session, action, target, reason=reason)

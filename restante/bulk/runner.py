@@ -178,7 +178,7 @@ def run_batch(
         return _run_scan(session, job, _cancel_for_removal, limit)
     if job.canary_id is not None and job.resumed_at is None:
         changes = check_canary(session, job)
-        # An operator may have chosen to continue in the meantime.
+        # A member may have chosen to continue in the meantime.
         _update_job(session, job_id, BulkJob.resumed_at.is_(None), **changes)
         return run_batch(session, job_id, limit=limit) if "resumed_at" in changes else 0
     is_canary = job.canary and not job.done

@@ -5,6 +5,6 @@ its receiver passes a challenge (`challenge`, `challenger`), and an administrato
 (`approval`). The `relay` then leases the callback (`scheduler`), claims events and posts them
 (`delivery`, `signing`), and records the results (`attempts`, `circuit_breaker`).
 
-Operators check a callback with `health` and `diagnostics`, and act on it with `manual`.
+Members check a callback with `health` and `diagnostics`, and act on it with `manual`.
 Inbound webhooks are in `restante.sources`.
 """

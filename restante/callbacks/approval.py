@@ -17,8 +17,8 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from restante import models
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
-from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditOutcome
 from restante.callbacks.callbacks import (
@@ -57,7 +57,7 @@ class ChallengeResult:
     Attributes:
         reason: Why the challenge failed, or None if it passed.
         endpoint: The endpoint that responded, if the challenge passed.
-        note: Details of a network failure, for platform operators only.
+        note: Details of a network failure, for platform members only.
         cause: The kind of network failure. It is discarded unless the callback is approved.
         is_down: Whether the status is one that a proxy returns for an endpoint that is down.
     """
@@ -168,7 +168,7 @@ def check_reason(reason: str) -> None:
 
 
 def check_decision(
-    session: Session, admin: Administrator, public_id: str, transition: CallbackTransition
+    session: Session, admin: AdminCaller, public_id: str, transition: CallbackTransition
 ) -> tuple[Callback, bool]:
     """Check that a decision is allowed, without applying it. Raises NotFound or CallbackConflict.
 
@@ -184,7 +184,7 @@ def check_decision(
 
 def apply_decision(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     public_id: str,
     transition: CallbackTransition,
     *,

@@ -19,7 +19,7 @@ import orjson
 from sqlalchemy import Row, false, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action
 from restante.callbacks import callbacks
@@ -168,7 +168,7 @@ def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | N
     try:
         settle_one(session, delivery.agent, settlement)
     except (StaleClaim, NotFound):
-        return False  # The receiver or an operator settled it first, or the lease expired.
+        return False  # The receiver or a member settled it first, or the lease expired.
     return True
 
 
@@ -273,7 +273,7 @@ ATTEMPTS = RowLoader(
 
 def list_attempts(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     public_id: str,
     *,
     limit: int,
@@ -312,7 +312,7 @@ def _load_page(
     )
 
 
-def may_diagnose(admin: Administrator, hook: callbacks.Callback) -> bool:
+def may_diagnose(admin: AdminCaller, hook: callbacks.Callback) -> bool:
     """Return whether the caller may see a callback's network errors and response excerpts."""
     is_admin = admin.role is not None and role_allows(admin.role, Permission.CALLBACKS_DEBUG)
     return is_admin and hook.is_approved

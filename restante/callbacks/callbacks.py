@@ -15,7 +15,7 @@ from sqlalchemy import and_, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.callbacks.circuit_breaker import Circuit
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.errors import CallbackConflict
@@ -280,7 +280,7 @@ def list_agent_callbacks(
     return page.map(CALLBACKS.build)
 
 
-def read_callback(session: Session, admin: Administrator, public_id: str) -> Callback:
+def read_callback(session: Session, admin: AdminCaller, public_id: str) -> Callback:
     """Check the administrator's permission and return a callback, or raise NotFound."""
     admin.require(Permission.CALLBACKS_READ)
     return find_callback(session, admin.tenant_id, public_id)
@@ -304,7 +304,7 @@ COUNT_CAP = 100
 """Counting stops once it exceeds this number."""
 
 
-def count_callbacks(session: Session, admin: Administrator) -> int:
+def count_callbacks(session: Session, admin: AdminCaller) -> int:
     """Count the tenant's callbacks that wait for approval, up to `COUNT_CAP` + 1."""
     admin.require(Permission.CALLBACKS_READ)
     status = Status.PENDING_APPROVAL
@@ -326,7 +326,7 @@ _IS_FAILING = and_(
 
 def list_for_review(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     *,
     limit: int,
     token: str | None = None,

@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import AuditContext
 from restante.callbacks import approval, registration
 from restante.callbacks.callbacks import (
@@ -142,7 +142,7 @@ class Challenger:
             )
             return self.finish(agent.tenant_id, challenge, audit=audit)
 
-    def rechallenge_as_admin(self, admin: Administrator, public_id: str) -> Callback:
+    def rechallenge_as_admin(self, admin: AdminCaller, public_id: str) -> Callback:
         """Challenge a callback again on behalf of an administrator, like `rechallenge`."""
 
         def begin(session: Session) -> Challenge:
@@ -220,7 +220,7 @@ class Challenger:
         return approval.ChallengeResult(reason, endpoint, is_down=is_down)
 
     def activate(
-        self, admin: Administrator, public_id: str, transition: CallbackTransition, *, reason: str
+        self, admin: AdminCaller, public_id: str, transition: CallbackTransition, *, reason: str
     ) -> Callback:
         """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`."""
         approval.check_reason(reason)
@@ -266,7 +266,7 @@ class Challenger:
 
 
 def describe_egress_error(error: EgressRefused | CallFailed) -> str:
-    """Describe an egress error for the server's operator. Tenants must not see it."""
+    """Describe an egress error for the server's administrator. Tenants must not see it."""
     if isinstance(error, EgressRefused):
         return f"blocked ({error.reason}): {error.note}"
     return f"failed ({error.cause}): {error.note}"

@@ -13,7 +13,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.callbacks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.callbacks.callbacks import Callback, find_callback
@@ -43,7 +43,7 @@ class AttemptDetail:
 
 
 def read_attempt(
-    session: Session, admin: Administrator, attempt_id: str, *, with_excerpt: bool = False
+    session: Session, admin: AdminCaller, attempt_id: str, *, with_excerpt: bool = False
 ) -> AttemptDetail:
     """Return an attempt of one of the tenant's callbacks, by its public id.
 

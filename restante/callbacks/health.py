@@ -14,7 +14,7 @@ from itertools import dropwhile, takewhile
 from sqlalchemy import bindparam, select, true
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.callbacks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.callbacks.callbacks import Callback, NetworkCause, Status, list_for_review
 from restante.callbacks.scheduler import load_delivery_permissions
@@ -76,7 +76,7 @@ class Health:
         return sum(attempt.succeeded for attempt in self.recent)
 
 
-def load_health(session: Session, admin: Administrator, hooks: Sequence[Callback]) -> list[Health]:
+def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback]) -> list[Health]:
     """Return the health of each of the tenant's callbacks, reading at most `WINDOW` attempts of each."""
     admin.require(Permission.CALLBACKS_READ)
     if not hooks:
@@ -125,9 +125,7 @@ class UnhealthyCallbacks:
     limit: int
 
 
-def list_unhealthy(
-    session: Session, admin: Administrator, *, limit: int = 20
-) -> UnhealthyCallbacks:
+def list_unhealthy(session: Session, admin: AdminCaller, *, limit: int = 20) -> UnhealthyCallbacks:
     """Return the callbacks that need attention, except those of agents that are not active."""
 
     def load(page: Page[Callback]) -> list[Health]:

@@ -14,7 +14,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import callbacks
@@ -66,7 +66,7 @@ class PreparedTest:
 
 def prepare_test(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     public_id: str,
     keys: ServerKeys,
     secrets: CallbackSecrets,
@@ -117,7 +117,7 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
     database.run(store)
 
 
-def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
+def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
     """End the backoff of a callback and of the events that it last failed to deliver.
 
     Every relay polls for due callbacks, so one of them sends the next delivery within a second or

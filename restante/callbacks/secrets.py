@@ -15,7 +15,7 @@ from hashlib import sha256
 from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.callbacks.callbacks import lock_callback
 from restante.crypto import Encryptor
@@ -134,7 +134,7 @@ KEY_BYTES = 32
 
 
 def rotate_secret(
-    session: Session, admin: Administrator, public_id: str, secrets: CallbackSecrets
+    session: Session, admin: AdminCaller, public_id: str, secrets: CallbackSecrets
 ) -> tuple[str, datetime]:
     """Generate a new secret in the Standard Webhooks format, or raise NotFound.
 

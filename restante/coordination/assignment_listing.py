@@ -11,7 +11,7 @@ from sqlalchemy import ColumnElement, Row, select
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_project_slugs
 from restante.coordination.assignments import AssignmentState
 from restante.coordination.routing import list_decisions
@@ -34,7 +34,7 @@ STATE_ORDER = (
     AssignmentState.CANCELLED,
     AssignmentState.EXPIRED,
 )
-"""The list order: assignments that need an operator, then running ones, then ended ones."""
+"""The list order: assignments that need a member, then running ones, then ended ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +88,7 @@ class AssignmentDetail:
 
 def list_assignments(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     *,
     limit: int,
     token: str | None = None,
@@ -99,8 +99,8 @@ def list_assignments(
 
     Pass `agent_id` to list only the assignments that this agent has, or had last.
     """
-    administrator.require(Permission.EVENTS_READ)
-    list_key = ("assignments", administrator.tenant_id.hex(), state or "", (agent_id or b"").hex())
+    admin.require(Permission.EVENTS_READ)
+    list_key = ("assignments", admin.tenant_id.hex(), state or "", (agent_id or b"").hex())
     states, before = list(STATE_ORDER if state is None else (state,)), None
     if (position := pagination.decode(session, list_key, token)) is not None:
         states = states[states.index(AssignmentState(position[0])) :]
@@ -108,7 +108,7 @@ def list_assignments(
     rows: list[Row[Any]] = []
     for current_state in states:
         query = _SELECT.where(
-            Assignment.tenant_id == administrator.tenant_id, Assignment.state == current_state
+            Assignment.tenant_id == admin.tenant_id, Assignment.state == current_state
         )
         if agent_id is not None:
             query = query.where(Assignment.agent_id == agent_id)
@@ -120,35 +120,35 @@ def list_assignments(
         if len(rows) > limit:
             break
     page = pagination.paginate(session, list_key, rows, limit, lambda row: [row.state, row.id])
-    slugs = load_project_slugs(session, administrator.tenant_id)
+    slugs = load_project_slugs(session, admin.tenant_id)
     return page.map(lambda row: _SUMMARIES.build(row, project=slugs[row.project_id]))
 
 
-def count_unroutable(session: Session, administrator: Administrator) -> int:
+def count_unroutable(session: Session, admin: AdminCaller) -> int:
     """Count the tenant's unroutable assignments, stopping at COUNT_CAP + 1."""
-    return _count(session, administrator, Assignment.state == AssignmentState.UNROUTABLE)
+    return _count(session, admin, Assignment.state == AssignmentState.UNROUTABLE)
 
 
-def count_held(session: Session, administrator: Administrator, agent_id: bytes) -> int:
+def count_held(session: Session, admin: AdminCaller, agent_id: bytes) -> int:
     """Count the assignments that an agent holds, stopping at COUNT_CAP + 1."""
     held = (Assignment.agent_id == agent_id, Assignment.state == AssignmentState.ASSIGNED)
-    return _count(session, administrator, *held)
+    return _count(session, admin, *held)
 
 
-def _count(session: Session, administrator: Administrator, *conditions: ColumnElement[bool]) -> int:
-    administrator.require(Permission.EVENTS_READ)
-    query = select(Assignment.assignment_id).filter_by(tenant_id=administrator.tenant_id)
+def _count(session: Session, admin: AdminCaller, *conditions: ColumnElement[bool]) -> int:
+    admin.require(Permission.EVENTS_READ)
+    query = select(Assignment.assignment_id).filter_by(tenant_id=admin.tenant_id)
     return count_rows(session, query.where(*conditions).limit(COUNT_CAP + 1))
 
 
 def read_assignment(
-    session: Session, administrator: Administrator, assignment_id: bytes | None
+    session: Session, admin: AdminCaller, assignment_id: bytes | None
 ) -> AssignmentDetail:
     """Return one of the tenant's assignments, or raise NotFound."""
-    administrator.require(Permission.EVENTS_READ)
-    query = _SELECT.where(Assignment.tenant_id == administrator.tenant_id)
+    admin.require(Permission.EVENTS_READ)
+    query = _SELECT.where(Assignment.tenant_id == admin.tenant_id)
     row = fetch_one(session, query.where(Assignment.assignment_id == assignment_id))
-    slugs = load_project_slugs(session, administrator.tenant_id)
+    slugs = load_project_slugs(session, admin.tenant_id)
     event_rows = session.execute(
         select(
             models.coordination.AssignmentEvent.event_id,

@@ -18,7 +18,7 @@ from sqlalchemy import insert, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.coordination.routing import (
     RoutingPolicy,
@@ -272,7 +272,7 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
 
 
 def cancel_assignment(
-    session: Session, administrator: Administrator, assignment_id: bytes | None, reason: str
+    session: Session, admin: AdminCaller, assignment_id: bytes | None, reason: str
 ) -> None:
     """Cancel an assignment like `cancel`, on behalf of an administrator, and audit it.
 
@@ -280,11 +280,11 @@ def cancel_assignment(
         NotFound: The tenant has no such assignment.
         EventFinal: The assignment has already ended.
     """
-    administrator.require(Permission.EVENTS_CANCEL)
-    row = _get_assignment(session, administrator.tenant_id, assignment_id)
-    _cancel_unchecked(session, row, by=administrator.audit.actor.label, reason=reason)
+    admin.require(Permission.EVENTS_CANCEL)
+    row = _get_assignment(session, admin.tenant_id, assignment_id)
+    _cancel_unchecked(session, row, by=admin.audit.actor.label, reason=reason)
     target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
-    administrator.record(session, Action.EVENT_CANCEL, target, reason=reason)
+    admin.record(session, Action.EVENT_CANCEL, target, reason=reason)
 
 
 def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str) -> bool:

@@ -9,7 +9,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_project_slugs, load_projects
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
@@ -46,7 +46,7 @@ _KEYS = RowLoader(
 
 def list_memory(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     agent: Client,
     *,
     limit: int,
@@ -61,9 +61,9 @@ def list_memory(
     `agent` is an agent that the caller has already loaded for this tenant. Pass `project` to list
     only the keys in this project. Pass `key` to list only this exact key.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     list_key = ("memory", agent.public_id, project or "", key or "")
-    slugs = load_project_slugs(session, administrator.tenant_id)
+    slugs = load_project_slugs(session, admin.tenant_id)
     project_ids = [id_ for id_, slug in slugs.items() if project in (None, slug)]
     query = _KEYS.select(MemoryEntry.project_id).where(
         MemoryEntry.agent_id == agent.id, MemoryEntry.project_id.in_(sorted(project_ids))
@@ -83,15 +83,15 @@ def list_memory(
 
 
 def read_value(
-    session: Session, administrator: Administrator, agent: Client, *, project: str, key: str
+    session: Session, admin: AdminCaller, agent: Client, *, project: str, key: str
 ) -> RedactedJson:
     """Return the value of a key with the tenant's redaction rules applied, and audit the read.
 
     Raises:
         NotFound: The key does not exist or was deleted.
     """
-    administrator.require(Permission.EVENTS_READ)
-    found_project = load_projects(session, administrator.tenant_id).get(project)
+    admin.require(Permission.EVENTS_READ)
+    found_project = load_projects(session, admin.tenant_id).get(project)
     if found_project is None:
         raise NotFound
     query = select(MemoryEntry.value).filter_by(
@@ -102,5 +102,5 @@ def read_value(
         raise NotFound
     # A key can hold personal data, and the audit log cannot be erased.
     reason = f"memory of {project}: key with SHA-256 {hash_key(key).hex()[:16]}"
-    administrator.record(session, Action.PAYLOAD_READ, agent.public_id, reason=reason)
-    return RedactedJson(value, load_redacted_paths(session, administrator))
+    admin.record(session, Action.PAYLOAD_READ, agent.public_id, reason=reason)
+    return RedactedJson(value, load_redacted_paths(session, admin))

@@ -11,7 +11,7 @@ from sqlalchemy import Row, func, or_, select
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.coordination.rooms import ROOMS, Room
 from restante.ids import Prefix, encode_id
@@ -37,13 +37,13 @@ class RoomOverview:
 
 
 def list_rooms(
-    session: Session, administrator: Administrator, *, limit: int, token: str | None = None
+    session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
 ) -> Page[RoomOverview]:
     """Return a page of the tenant's rooms, newest first."""
-    administrator.require(Permission.EVENTS_READ)
-    list_key = ("rooms", administrator.tenant_id.hex())
+    admin.require(Permission.EVENTS_READ)
+    list_key = ("rooms", admin.tenant_id.hex())
     query = ROOMS.select(models.coordination.Room.project_id, models.coordination.Room.skips).where(
-        models.coordination.Room.tenant_id == administrator.tenant_id
+        models.coordination.Room.tenant_id == admin.tenant_id
     )
     page = fetch_page(
         session,
@@ -54,7 +54,7 @@ def list_rooms(
         token=token,
         descending=True,
     )
-    return Page(_build_overviews(session, administrator.tenant_id, page.items), page.next_token)
+    return Page(_build_overviews(session, admin.tenant_id, page.items), page.next_token)
 
 
 def _build_overviews(

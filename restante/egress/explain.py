@@ -1,6 +1,6 @@
 """Explain why the egress policy allows or blocks a URL.
 
-The explanation reveals details of the network, so show it only to the server's operator. The fields
+The explanation reveals details of the network, so show it only to the server's administrator. The fields
 of these dataclasses are the command line's JSON output.
 """
 

@@ -17,7 +17,7 @@ from sqlalchemy import ColumnElement, delete, func, or_, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.clients import ClientStatus, find_client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.bulk.jobs import JobState, TriageAction, insert_job
 from restante.bulk.runner import ScanProgress
@@ -54,17 +54,15 @@ SCAN_SIZE = 500
 ERASED_URL = "https://erased.invalid/"
 
 
-def start_agent_erasure(
-    session: Session, administrator: Administrator, public_id: str, reason: str
-) -> bytes:
+def start_agent_erasure(session: Session, admin: AdminCaller, public_id: str, reason: str) -> bytes:
     """Start the job that erases a removed agent, or find the one that is running. Return its id.
 
     Raises:
         NotFound: The tenant has no such agent.
         ValidationFailed: The agent has not been removed.
     """
-    administrator.require(Permission.DATA_ERASE)
-    tenant_id = administrator.tenant_id
+    admin.require(Permission.DATA_ERASE)
+    tenant_id = admin.tenant_id
     agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id, locked=True)
     if agent.status is not ClientStatus.REMOVED:
         raise ValidationFailed.at(
@@ -92,7 +90,7 @@ def start_agent_erasure(
         )
         job_id = insert_job(
             session,
-            administrator,
+            admin,
             TriageAction.ERASE,
             reason,
             agent_id=agent.id,
@@ -100,7 +98,7 @@ def start_agent_erasure(
             total=total,
         )
     reason = f"{encode_id(Prefix.JOB, job_id)}: {reason}"
-    administrator.record(session, Action.AGENT_ERASE, agent.public_id, reason=reason)
+    admin.record(session, Action.AGENT_ERASE, agent.public_id, reason=reason)
     return job_id
 
 

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, lock_task
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.coordination.assignments import OPEN_STATES, AssignmentState
 from restante.coordination.rerouting import end_assignment, lock_assignment
@@ -79,25 +79,25 @@ class ErasedEvent:
 
 
 def erase_event(
-    session: Session, administrator: Administrator, event_id: bytes | None, reason: str
+    session: Session, admin: AdminCaller, event_id: bytes | None, reason: str
 ) -> ErasedEvent:
     """Erase one of the tenant's events, and write an audit entry. It is safe to repeat.
 
     Args:
         session: The open transaction.
-        administrator: The operator or service.
+        admin: The member or service.
         event_id: The event, which may be scheduled or archived. None stands for a malformed id.
         reason: Text for the audit log, which is never erased.
 
     Raises:
         NotFound: The tenant has no such event.
     """
-    administrator.require(Permission.DATA_ERASE)
-    tenant_id = administrator.tenant_id
+    admin.require(Permission.DATA_ERASE)
+    tenant_id = admin.tenant_id
     event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
-    erased = erase(session, tenant_id, administrator.audit.actor.label, event_ids=[event.event_id])
+    erased = erase(session, tenant_id, admin.audit.actor.label, event_ids=[event.event_id])
     public_id = encode_id(Prefix.EVENT, event.event_id)
-    administrator.record(session, Action.EVENT_ERASE, public_id, reason=reason)
+    admin.record(session, Action.EVENT_ERASE, public_id, reason=reason)
     row = rows.find_event(session, event.event_id, without=CONTENT_COLUMNS).row
     state = effective_state(row, database_now(session))
     copies = [encode_id(Prefix.EVENT, other) for other in erased if other != event.event_id]

@@ -12,19 +12,19 @@ from restante.models.questions import Answer
 
 
 class AnsweredBy(TypedDict):
-    """The `answered_by` field of a receipt or a report: an operator's public id and email address."""
+    """The `answered_by` field of a receipt or a report: a member's public id and email address."""
 
     id: str
     email: str
 
 
-def build_answered_by(operator_id: bytes, email: str) -> AnsweredBy:
-    """Return the `answered_by` field for an operator."""
-    return {"id": encode_id(Prefix.OPERATOR, operator_id), "email": email}
+def build_answered_by(member_id: bytes, email: str) -> AnsweredBy:
+    """Return the `answered_by` field for a member."""
+    return {"id": encode_id(Prefix.MEMBER, member_id), "email": email}
 
 
 def load_answered_by(session: Session, event_id: bytes) -> AnsweredBy | None:
     """Return the person who answered an event, or None if no person did or the event was erased."""
-    query = select(Answer.operator_id, Answer.email).filter_by(event_id=event_id)
+    query = select(Answer.member_id, Answer.email).filter_by(event_id=event_id)
     row = session.execute(query).first()
-    return None if row is None else build_answered_by(row.operator_id, row.email)
+    return None if row is None else build_answered_by(row.member_id, row.email)

@@ -17,7 +17,7 @@ from sqlalchemy import or_, select, union_all
 from sqlalchemy.orm import Session
 
 from restante import lifecycle
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.ids import Prefix, encode_id
@@ -50,16 +50,16 @@ def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> 
     return withdraw(session, event_id, actor=actor.public_id, reason=reason)
 
 
-def cancel_as_administrator(
-    session: Session, administrator: Administrator, event_id: bytes | None, reason: str
+def cancel_as_admin(
+    session: Session, admin: AdminCaller, event_id: bytes | None, reason: str
 ) -> str:
     """Cancel any event of an administrator's tenant like `cancel`, and write an audit entry."""
-    administrator.require(Permission.EVENTS_CANCEL)
-    event = rows.find_tenant_event(session, administrator.tenant_id, event_id)
-    actor = administrator.audit.actor
+    admin.require(Permission.EVENTS_CANCEL)
+    event = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    actor = admin.audit.actor
     status = withdraw(session, event.event_id, actor=actor.label, reason=reason)
     target = encode_id(Prefix.EVENT, event.event_id)
-    administrator.record(session, Action.EVENT_CANCEL, target, reason=reason)
+    admin.record(session, Action.EVENT_CANCEL, target, reason=reason)
     return status
 
 

@@ -10,7 +10,7 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import locks, rows, timeline, timers, transitions
@@ -34,7 +34,7 @@ class FailedClaim(NamedTuple):
 
 
 def deliver_now(
-    session: Session, administrator: Administrator, event_id: bytes | None, generation: int
+    session: Session, admin: AdminCaller, event_id: bytes | None, generation: int
 ) -> bool:
     """End an event's wait, and write an audit entry. Its deadline and attempts do not change.
 
@@ -42,7 +42,7 @@ def deliver_now(
 
     Args:
         session: The open transaction.
-        administrator: The caller.
+        admin: The caller.
         event_id: The event.
         generation: The claim generation that the caller saw. A repeated request therefore does not
             end the delay that follows a later attempt.
@@ -53,8 +53,8 @@ def deliver_now(
     Raises:
         NotFound: The tenant has no such event.
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
-    tenant_id = administrator.tenant_id
+    admin.require(Permission.EVENTS_REDRIVE)
+    tenant_id = admin.tenant_id
     event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
     if event.state is State.SCHEDULED:
         was_waiting = _append_scheduled(session, event)
@@ -64,9 +64,9 @@ def deliver_now(
         )
     if was_waiting:
         generation = 0 if event.state is State.SCHEDULED else generation
-        _write_timelines(session, administrator, {event.event_id: generation})
+        _write_timelines(session, admin, {event.event_id: generation})
         target = encode_id(Prefix.EVENT, event.event_id)
-        administrator.record(session, Action.EVENT_DELIVER, target)
+        admin.record(session, Action.EVENT_DELIVER, target)
     return was_waiting
 
 
@@ -96,7 +96,7 @@ def load_failed_claims(
 
 def retry_failed(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     agent: Client,
     event_ids: Collection[str],
     *,
@@ -108,18 +108,18 @@ def retry_failed(
 
     Args:
         session: The open transaction.
-        administrator: The caller.
+        admin: The caller.
         agent: The owner of the inbox, which the caller has loaded for its tenant.
         event_ids: The public ids of up to a few hundred events.
         failed_by: Later failures are skipped, so that a repeated request uses no further attempt.
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
+    admin.require(Permission.EVENTS_REDRIVE)
     claims = load_failed_claims(session, agent, event_ids).values()
     generations = {c.event_id: c.generation for c in claims if c.failed_at <= failed_by}
     if ended := _end_delays(session, generations):
-        _write_timelines(session, administrator, ended)
+        _write_timelines(session, admin, ended)
         reason = f"events retried: {len(ended)}"
-        administrator.record(session, Action.EVENT_DELIVER, agent.public_id, reason=reason)
+        admin.record(session, Action.EVENT_DELIVER, agent.public_id, reason=reason)
     return len(ended)
 
 
@@ -154,9 +154,7 @@ def _end_delays(session: Session, generations: dict[bytes, int]) -> dict[bytes, 
     return {change.row.event_id: change.row.claim_generation for change in changes}
 
 
-def _write_timelines(
-    session: Session, administrator: Administrator, generations: dict[bytes, int]
-) -> None:
-    kind, actor = TimelineKind.DELIVERED_EARLY, administrator.audit.actor.label
+def _write_timelines(session: Session, admin: AdminCaller, generations: dict[bytes, int]) -> None:
+    kind, actor = TimelineKind.DELIVERED_EARLY, admin.audit.actor.label
     entries = [TimelineEntry(id_, kind, number, actor=actor) for id_, number in generations.items()]
     timeline.add_entries(session, entries, database_now(session))

@@ -1,4 +1,4 @@
-"""Follow an event's parents, to show an operator how it got its hops."""
+"""Follow an event's parents, to show a member how it got its hops."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import datetime
 import orjson
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import rows
@@ -32,19 +32,19 @@ class ChainEntry:
 
 
 def load_chain(
-    session: Session, administrator: Administrator, event_id: bytes | None, *, limit: int
+    session: Session, admin: AdminCaller, event_id: bytes | None, *, limit: int
 ) -> list[ChainEntry]:
     """Return up to `limit` events, starting with this one and each followed by its highest parent.
 
     The last entry has 0 hops if the chain is complete. The archive does not keep the parent that a
     turn settled, so a chain can also end at an archived event.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     chain: list[ChainEntry] = []
     while event_id is not None and len(chain) < limit:
         try:
             found = rows.find_tenant_event(
-                session, administrator.tenant_id, event_id, without=CONTENT_COLUMNS
+                session, admin.tenant_id, event_id, without=CONTENT_COLUMNS
             )
         except NotFound:
             break

@@ -1,4 +1,4 @@
-"""Keep the payloads of completed events for operators, in projects with `keep_payload_seconds`.
+"""Keep the payloads of completed events for members, in projects with `keep_payload_seconds`.
 
 The payloads are copied to their own table, which no request of an agent reads. The cleanup job
 deletes them when they expire.

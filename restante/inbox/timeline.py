@@ -28,7 +28,7 @@ class TimelineKind(StrEnum):
     RELEASED = "released"
     ASKED = "asked"  # The reason is the question's public id. Erasure needs all of these entries.
     OUTAGE = "outage"  # A release during an outage. See `outages` for the reason.
-    LEASE_RELEASED = "lease_released"  # By an operator.
+    LEASE_RELEASED = "lease_released"  # By a member.
     DELIVERED_EARLY = "delivered_early"
     REJECTED = "rejected"
     QUARANTINED = "quarantined"

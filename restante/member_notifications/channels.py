@@ -13,7 +13,7 @@ import orjson
 from sqlalchemy import delete, insert, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator, lock_operator
+from restante.accounts.members import Member, lock_member
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.crypto import Encryptor
@@ -69,18 +69,18 @@ _CHANNELS = RowLoader(Channel, MemberChannel.__table__)
 
 def find_channel(session: Session, member_id: bytes, *, lock: bool = False) -> Channel | None:
     """Return a member's channel, or None if notifications are off."""
-    query = _CHANNELS.select().where(MemberChannel.operator_id == member_id)
+    query = _CHANNELS.select().where(MemberChannel.member_id == member_id)
     return _CHANNELS.first(session, query.with_for_update() if lock else query)
 
 
 def update_channel(session: Session, member_id: bytes, **values: Any) -> None:
     """Set columns of a member's channel."""
-    session.execute(update(MemberChannel).filter_by(operator_id=member_id).values(values))
+    session.execute(update(MemberChannel).filter_by(member_id=member_id).values(values))
 
 
 def save_channel(
     session: Session,
-    member: Operator,
+    member: Member,
     *,
     message_format: str,
     url: str,
@@ -103,7 +103,7 @@ def save_channel(
     if len(token) > MAX_TOKEN_LENGTH or not re.fullmatch("[!-~]*", token):
         detail = f"must be at most {MAX_TOKEN_LENGTH:,} ASCII characters, without spaces"
         raise ValidationFailed.at("/token", detail)
-    lock_operator(session, member.id)
+    lock_member(session, member.id)
     previous, now = find_channel(session, member.id, lock=True), database_now(session)
     encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
     values: dict[str, Any] = {
@@ -115,7 +115,7 @@ def save_channel(
         "failures": 0,
     }
     if previous is None:
-        session.execute(insert(MemberChannel).values(operator_id=member.id, **values))
+        session.execute(insert(MemberChannel).values(member_id=member.id, **values))
     else:
         values["due_at"] = compute_earliest_attempt(previous, now)
         update_channel(session, member.id, result_at=None, error=None, **values)
@@ -128,9 +128,9 @@ def compute_earliest_attempt(channel: Channel, now: datetime) -> datetime:
     return now if last is None else max(now, min(last, now) + ATTEMPT_TIMEOUT)
 
 
-def delete_channel(session: Session, member: Operator, *, audit: AuditContext = IN_PROCESS) -> None:
+def delete_channel(session: Session, member: Member, *, audit: AuditContext = IN_PROCESS) -> None:
     """Turn off a member's notifications, if they are on."""
-    if change_rows(session, delete(MemberChannel).filter_by(operator_id=member.id)):
+    if change_rows(session, delete(MemberChannel).filter_by(member_id=member.id)):
         _audit(session, member, audit, "notifications turned off")
 
 
@@ -150,5 +150,5 @@ def _check_url(url: str, policy: Policy) -> None:
         raise ValidationFailed.at("/url", "must include the ntfy topic or the webhook's path")
 
 
-def _audit(session: Session, member: Operator, audit: AuditContext, text: str) -> None:
-    record(session, member.tenant_id, audit, Action.OPERATOR_UPDATE, member.public_id, reason=text)
+def _audit(session: Session, member: Member, audit: AuditContext, text: str) -> None:
+    record(session, member.tenant_id, audit, Action.MEMBER_UPDATE, member.public_id, reason=text)

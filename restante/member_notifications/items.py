@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
+from restante.accounts.members import AdminCaller, Member
 from restante.accounts.names import display_names
-from restante.accounts.operators import Administrator, Operator
 from restante.audit.entries import SERVER
 from restante.questions import listing
 from restante.reporting.alerts import load_alerts
@@ -40,7 +40,7 @@ class Item(NamedTuple):
         return f"{self.label}:{self.id}"
 
 
-def list_question_items(session: Session, member: Operator, now: datetime) -> list[Item]:
+def list_question_items(session: Session, member: Member, now: datetime) -> list[Item]:
     """Return an item for each open question of a member, and another if it expires soon."""
     questions = listing.list_deadlines(session, member, now, limit=MAX_QUESTIONS + 1)
     items = []
@@ -57,10 +57,10 @@ def list_question_items(session: Session, member: Operator, now: datetime) -> li
 
 
 def list_alert_items(
-    session: Session, member: Operator, snapshot: DepthSnapshot | None = None
+    session: Session, member: Member, snapshot: DepthSnapshot | None = None
 ) -> list[Item]:
     """Return the problems under "Needs attention". They depend only on the tenant and the role."""
-    admin = Administrator.from_operator(member, SERVER, sudo=False)
+    admin = AdminCaller.from_member(member, SERVER, sudo=False)
     alerts = load_alerts(session, admin, snapshot=snapshot)
     problems = dict.fromkeys(list_problems(alerts, Urgency(session, admin)))
     names = display_names(session, admin.tenant_id, (named for _, (_, named), _ in problems))

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import orjson
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.crypto import DecryptionFailed
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
@@ -40,7 +40,7 @@ class Message(NamedTuple):
 
 
 def build_message(
-    member: Operator, items: Sequence[Item], new_keys: Collection[str], public_url: str
+    member: Member, items: Sequence[Item], new_keys: Collection[str], public_url: str
 ) -> Message:
     """Describe the new alerts and reminders. If a question is new, count all open questions."""
     new = [item for item in items if item.key in new_keys]
@@ -68,14 +68,14 @@ def build_message(
     return Message(", ".join(headlines), [*lines, _name_tenant(member)], public_url + path)
 
 
-def build_test_message(member: Operator, public_url: str) -> Message:
+def build_test_message(member: Member, public_url: str) -> Message:
     """Return the message that the test button sends."""
     lines = ["Your notifications work.", _name_tenant(member)]
     return Message("Test notification", lines, f"{public_url}/account")
 
 
 def post_message(
-    egress: Egress, member: Operator, channel: Channel, message: Message, secret_keys: Sequence[str]
+    egress: Egress, member: Member, channel: Channel, message: Message, secret_keys: Sequence[str]
 ) -> str | None:
     """Send a message. Return None if the receiver accepted it, or else an error for the member."""
     try:
@@ -99,7 +99,7 @@ def post_message(
         is_busy = response.status == 429 or response.status >= 500
         advice = "It is busy or down." if is_busy else "Check the URL, the format and the token."
         error = f"The receiver responded with {cause}. {advice}"
-    fields = {"member": encode_id(Prefix.OPERATOR, channel.id), "error": cause}
+    fields = {"member": encode_id(Prefix.MEMBER, channel.id), "error": cause}
     log.info("Could not notify a member.", extra={"verb": "member_not_notified", **fields})
     return error
 
@@ -129,7 +129,7 @@ def _format_count(items: Sequence[Item]) -> str:
     return f"{MAX_QUESTIONS}+" if len(items) > MAX_QUESTIONS else str(len(items))
 
 
-def _name_tenant(member: Operator) -> str:
+def _name_tenant(member: Member) -> str:
     return f"Tenant: {_shorten(member.tenant_name or '')}"
 
 

@@ -17,14 +17,15 @@ import orjson
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import OPERATORS, Operator, get_operator, select_operators
+from restante import models
+from restante.accounts.members import MEMBERS, Member, get_member, select_members
 from restante.auth.rate_limits import limit_attempts
 from restante.egress.client import Egress
 from restante.errors import NotFound
 from restante.member_notifications import channels, messages
 from restante.member_notifications.history import ItemHistory
 from restante.member_notifications.items import Item, list_alert_items, list_question_items
-from restante.models.members import Member, MemberChannel
+from restante.models.members import MemberChannel
 from restante.permissions.roles import Role
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now, to_unix_time
@@ -44,7 +45,7 @@ TESTS_PER_MINUTE = 3
 class Attempt(NamedTuple):
     """A message that this process must send at once."""
 
-    member: Operator
+    member: Member
     channel: channels.Channel
     message: messages.Message
 
@@ -65,23 +66,25 @@ class MemberNotifier:
         self._public_url = public_url
         self._alerts: dict[tuple[bytes | None, Role], tuple[datetime, list[Item]]] = {}
 
-    def list_due(self, limit: int) -> list[Operator]:
+    def list_due(self, limit: int) -> list[Member]:
         """Return the members whose check is most overdue, and drop outdated alerts."""
 
-        def load(session: Session) -> list[Operator]:
+        def load(session: Session) -> list[Member]:
             now, due_at = database_now(session), MemberChannel.due_at
             self._alerts = {
                 key: entry
                 for key, entry in self._alerts.items()
                 if abs(now - entry[0]) < ALERT_INTERVAL
             }
-            due = select(MemberChannel.operator_id).order_by(due_at).limit(limit)
+            due = select(MemberChannel.member_id).order_by(due_at).limit(limit)
             ids = session.scalars(due.where(due_at <= now, not_suspended(MemberChannel))).all()
-            return OPERATORS.all(session, select_operators().where(Member.operator_id.in_(ids)))
+            return MEMBERS.all(
+                session, select_members().where(models.members.Member.member_id.in_(ids))
+            )
 
         return self.database.run(load)
 
-    def check(self, member: Operator) -> Attempt | None:
+    def check(self, member: Member) -> Attempt | None:
         """Look for new items, and return the message if it is time to send one."""
         key = (member.tenant_id, member.role)
         if key not in self._alerts:
@@ -90,13 +93,13 @@ class MemberNotifier:
             )
         return self.database.run(lambda session: self._check(session, member, self._alerts[key][1]))
 
-    def postpone(self, member: Operator) -> None:
+    def postpone(self, member: Member) -> None:
         """Delay a check that has failed, so that it does not stay ahead of all others."""
 
         def move(session: Session) -> None:
             now, own = (
                 database_now(session),
-                update(MemberChannel).filter_by(operator_id=member.id),
+                update(MemberChannel).filter_by(member_id=member.id),
             )
             is_due = MemberChannel.due_at <= now
             session.execute(own.where(is_due).values(due_at=now + MESSAGE_INTERVAL))
@@ -108,7 +111,7 @@ class MemberNotifier:
         error = self._post(*attempt)
         self.database.run(lambda session: _record_attempt(session, attempt.channel, error))
 
-    def send_test(self, member: Operator) -> tuple[channels.Channel, str | None]:
+    def send_test(self, member: Member) -> tuple[channels.Channel, str | None]:
         """Post a test message. Return the channel and the error, for `record_test`.
 
         Raises:
@@ -127,7 +130,7 @@ class MemberNotifier:
             member, channel, messages.build_test_message(member, self._public_url)
         )
 
-    def _check(self, session: Session, member: Operator, alerts: list[Item]) -> Attempt | None:
+    def _check(self, session: Session, member: Member, alerts: list[Item]) -> Attempt | None:
         channel, now = channels.find_channel(session, member.id, lock=True), database_now(session)
         if channel is None or channel.due_at > now:
             return None
@@ -136,7 +139,7 @@ class MemberNotifier:
         not_due = {item.key for item in items if not item.is_due}
         is_ready = history.observe({item.key for item in items}, to_unix_time(now), not_due)
         save = partial(channels.update_channel, session, member.id, history=orjson.dumps(history))
-        if not is_ready or get_operator(session, member.id).is_locked_out:
+        if not is_ready or get_member(session, member.id).is_locked_out:
             save(due_at=now + (QUIET_PERIOD if history.pending else CHECK_INTERVAL))
             return None
         save(attempted_at=now, due_at=now + channels.ATTEMPT_TIMEOUT)

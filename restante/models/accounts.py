@@ -60,7 +60,7 @@ class Project(Model):
     max_hops: Mapped[int] = mapped_column(server_default="50")
     """An event with more hops starts in quarantine."""
     keep_payload_seconds: Mapped[int] = mapped_column(server_default="0")
-    """How long operators can still read the payload of a completed event."""
+    """How long members can still read the payload of a completed event."""
     max_attempts: Mapped[int | None]
     """The default attempts of new events. NULL means the server's setting."""
     backoff: Mapped[str | None] = mapped_column(ascii_text(128))

@@ -95,7 +95,7 @@ class Login(Model):
     A refresh cannot exceed them. "granted" means that the login follows the agent's grants.
     """
     approved_by: Mapped[bytes | None] = mapped_column(Id)
-    """An operator's id."""
+    """A member's id."""
     host: Mapped[str | None] = mapped_column(String(190))
     user_agent: Mapped[str | None] = mapped_column(String(512))
     address: Mapped[str | None] = mapped_column(ascii_text(45))
@@ -109,7 +109,7 @@ class Login(Model):
     __table_args__ = (
         # Lists an agent's logins.
         Index(None, "principal_id"),
-        # Lists the logins that an operator approved.
+        # Lists the logins that a member approved.
         Index(None, "approved_by"),
         # Finds a tenant's logins that end soon.
         Index(None, "tenant_id", "expires_at"),
@@ -152,10 +152,10 @@ class DeviceAuthorization(Model):
     """A keyed hash, because a user code is short enough to be recovered from a plain one."""
     client: Mapped[str] = mapped_column(ascii_text(64))
     tenant_id: Mapped[bytes | None] = mapped_column(Id)
-    """The tenant and agent that the device requested, or that the operator chose."""
+    """The tenant and agent that the device requested, or that the member chose."""
     principal_id: Mapped[bytes | None] = mapped_column(Id)
     requested_agent: Mapped[str | None] = mapped_column(String(190))
-    """A name, which is looked up only in the tenant of the operator who enters the code."""
+    """A name, which is looked up only in the tenant of the member who enters the code."""
     requested_scopes: Mapped[str | None] = mapped_column(Text)
     granted_scopes: Mapped[str | None] = mapped_column(Text)
     host: Mapped[str | None] = mapped_column(String(190))
@@ -163,7 +163,7 @@ class DeviceAuthorization(Model):
     address: Mapped[str | None] = mapped_column(ascii_text(45))
     status: Mapped[str] = mapped_column(ascii_text(8), server_default="pending")
     decided_by: Mapped[bytes | None] = mapped_column(Id)
-    """An operator's id."""
+    """A member's id."""
     decided_at: Mapped[datetime | None]
     interval_seconds: Mapped[int] = mapped_column(SmallInteger)
     """The minimum time between two polls."""
@@ -233,7 +233,7 @@ class AuthorizationCode(Model):
     principal_id: Mapped[bytes] = mapped_column(Id)
     granted_scopes: Mapped[str] = mapped_column(Text)
     approved_by: Mapped[bytes] = mapped_column(Id)
-    """An operator's id."""
+    """A member's id."""
     family_id: Mapped[bytes | None] = mapped_column(Id)
     """The login that the code started. NULL until the code is used."""
     expires_at: Mapped[datetime]

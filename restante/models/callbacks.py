@@ -32,7 +32,7 @@ class Callback(Model):
     max_in_flight: Mapped[int]
     status: Mapped[str] = mapped_column(ascii_text(20))
     status_reason: Mapped[str | None] = mapped_column(String(500))
-    """Why an operator or the server set this status, if that needs an explanation."""
+    """Why a member or the server set this status, if that needs an explanation."""
     created_at: Mapped[datetime]
     changed_at: Mapped[datetime]
     approved_at: Mapped[datetime | None]

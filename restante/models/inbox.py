@@ -272,7 +272,7 @@ class ArchivedEvent(Model):
 class KeptPayload(Model):
     """The payload of a completed event, in a project with keep_payload_seconds.
 
-    Only operators read it.
+    Only members read it.
     """
 
     __tablename__ = "restante_kept_payload"
@@ -289,7 +289,7 @@ class KeptPayload(Model):
 
 
 class EventRun(Model):
-    """The `run` objects that an agent sent for an event, merged as JSON. Only operators read it."""
+    """The `run` objects that an agent sent for an event, merged as JSON. Only members read it."""
 
     __tablename__ = "restante_event_run"
 

@@ -17,11 +17,11 @@ from restante.models.types import Blob, Hash, Id, Number, ascii_text
 
 
 class Member(Model):
-    """One operator of a tenant or of the platform."""
+    """One member of a tenant or of the platform."""
 
-    __tablename__ = "restante_operator"
+    __tablename__ = "restante_member"
 
-    operator_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     tenant_id: Mapped[bytes | None] = mapped_column(Id)
     """NULL for a platform administrator."""
     email: Mapped[str] = mapped_column(String(254))
@@ -54,11 +54,11 @@ class Member(Model):
 
 
 class MemberChannel(Model):
-    """The URL at which one operator is notified (see restante/member_notifications/)."""
+    """The URL at which one member is notified (see restante/member_notifications/)."""
 
     __tablename__ = "restante_member_channel"
 
-    operator_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     format: Mapped[str] = mapped_column(ascii_text(8))
     """"ntfy" or "slack"."""
     destination_encrypted: Mapped[bytes] = mapped_column(Blob)
@@ -88,7 +88,7 @@ class SignInLink(Model):
 
     link_hash: Mapped[bytes] = mapped_column(Hash, primary_key=True)
     purpose: Mapped[str] = mapped_column(ascii_text(8))
-    operator_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id)
     issuer_id: Mapped[bytes | None] = mapped_column(Id)
     """The member who created the link in the console.
 
@@ -102,20 +102,20 @@ class SignInLink(Model):
 
     __table_args__ = (
         CheckConstraint("purpose IN ('invite', 'sign_in', 'recovery')", name="purpose"),
-        # Finds an operator's links.
-        Index(None, "operator_id"),
+        # Finds a member's links.
+        Index(None, "member_id"),
         # Finds rows to prune.
         Index(None, "expires_at"),
     )
 
 
 class Passkey(Model):
-    """One WebAuthn credential of an operator."""
+    """One WebAuthn credential of a member."""
 
     __tablename__ = "restante_passkey"
 
     passkey_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    operator_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id)
     name: Mapped[str] = mapped_column(String(64))
     rp_id: Mapped[str] = mapped_column(ascii_text(253))
     """The host name for which the passkey was created. It works for no other."""
@@ -132,8 +132,8 @@ class Passkey(Model):
     used_at: Mapped[datetime | None]
 
     __table_args__ = (
-        # Lists an operator's passkeys.
-        Index(None, "operator_id"),
+        # Lists a member's passkeys.
+        Index(None, "member_id"),
     )
 
 
@@ -185,27 +185,27 @@ class OidcTransaction(Model):
 class MemberSession(Model):
     """One console session. Signing out or revoking it deletes the row."""
 
-    __tablename__ = "restante_operator_session"
+    __tablename__ = "restante_member_session"
 
     session_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     """A public id for session lists."""
     token_hash: Mapped[bytes] = mapped_column(Hash, unique=True)
     """The hash of the session cookie."""
-    operator_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id)
     method: Mapped[str] = mapped_column(ascii_text(8))
     created_at: Mapped[datetime]
     seen_at: Mapped[datetime]
     expires_at: Mapped[datetime]
     """The idle timeout or the maximum age, whichever comes first."""
     sudo_at: Mapped[datetime | None]
-    """When the operator last re-authenticated."""
+    """When the member last re-authenticated."""
     address: Mapped[str | None] = mapped_column(ascii_text(45))
     user_agent: Mapped[str | None] = mapped_column(String(512))
 
     __table_args__ = (
         CheckConstraint("method IN ('link', 'console', 'oidc', 'passkey')", name="method"),
-        # Lists an operator's sessions.
-        Index(None, "operator_id"),
+        # Lists a member's sessions.
+        Index(None, "member_id"),
         # Finds rows to prune.
         Index(None, "expires_at"),
     )
@@ -218,7 +218,7 @@ class FormDraft(Model):
 
     draft_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     session_id: Mapped[bytes] = mapped_column(Id)
-    """The session that owns the draft, or the operator's id if the session had expired."""
+    """The session that owns the draft, or the member's id if the session had expired."""
     action: Mapped[str] = mapped_column(String(190))
     """The path that the form posts to."""
     return_path: Mapped[str | None] = mapped_column(String(190))

@@ -152,7 +152,7 @@ _CHAIN = _via(Tenant.tenant_id, "chain_id")
 _CLIENT = _via(Client.principal_id)
 _AGENT = _via(Client.principal_id, "agent_id")
 _RECIPIENT = _via(Client.principal_id, "recipient_id")
-_OPERATOR = _via(Member.operator_id)
+_MEMBER = _via(Member.member_id)
 _SESSION = _via(MemberSession.session_id)
 _ASSIGNMENT = _via(Assignment.assignment_id)
 _ROOM = _via(Room.room_id)
@@ -178,13 +178,13 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     GrantedScope: Policy(_CLIENT, _CONFIGURATION),
     Credential: Policy(_CLIENT, Job.CLEANUP),
     Member: Policy(_TENANT, _CONFIGURATION),
-    SignInLink: Policy(_OPERATOR, Job.CLEANUP),
-    Passkey: Policy(_OPERATOR, _CONFIGURATION),
-    MemberChannel: Policy(_OPERATOR, _CONFIGURATION, suspends=True),
+    SignInLink: Policy(_MEMBER, Job.CLEANUP),
+    Passkey: Policy(_MEMBER, _CONFIGURATION),
+    MemberChannel: Policy(_MEMBER, _CONFIGURATION, suspends=True),
     UsedChallenge: Policy(_NO_TENANT, Job.CLEANUP),
-    MemberSession: Policy(_OPERATOR, Job.CLEANUP),
+    MemberSession: Policy(_MEMBER, Job.CLEANUP),
     OidcTransaction: Policy(_SESSION + _via(SignInLink.link_hash), Job.CLEANUP),
-    FormDraft: Policy(_SESSION + _via(Member.operator_id, "session_id"), Job.CLEANUP),
+    FormDraft: Policy(_SESSION + _via(Member.member_id, "session_id"), Job.CLEANUP),
     FailedAttempt: Policy(_NO_TENANT, Job.CLEANUP),
     ServerKey: Policy(_NO_TENANT, Job.CLEANUP),
     # OAuth and signatures
@@ -217,7 +217,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     InboxOutage: Policy(_RECIPIENT, _ONE_PER_AGENT),
     Presence: Policy(_RECIPIENT, _ONE_PER_AGENT),
     IdempotencyKey: Policy(
-        _CLIENT + _via(Source.source_id, "principal_id") + _via(Member.operator_id, "principal_id"),
+        _CLIENT + _via(Source.source_id, "principal_id") + _via(Member.member_id, "principal_id"),
         Job.CLEANUP,
     ),
     PublicationKey: Policy(_via(Client.principal_id, "producer_id"), Job.CLEANUP),

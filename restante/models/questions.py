@@ -15,21 +15,21 @@ from restante.models.types import Hash, Id, ascii_text
 
 
 class Answerer(Model):
-    """One operator who may answer the questions in an agent's inbox."""
+    """One member who may answer the questions in an agent's inbox."""
 
     __tablename__ = "restante_answerer"
 
     agent_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    operator_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
 
     __table_args__ = (
-        # Finds the inboxes that an operator answers.
-        Index(None, "operator_id"),
+        # Finds the inboxes that a member answers.
+        Index(None, "member_id"),
     )
 
 
 class Answer(Model):
-    """The proof that an operator completed an event.
+    """The proof that a member completed an event.
 
     The answer's value is in the event's result. A row stays until its event is erased or leaves the
     archive.
@@ -39,7 +39,7 @@ class Answer(Model):
 
     event_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     recipient_id: Mapped[bytes] = mapped_column(Id)
-    operator_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id)
     email: Mapped[str] = mapped_column(String(254))
     decision: Mapped[str] = mapped_column(ascii_text(8))
     summary: Mapped[str] = mapped_column(String(200))

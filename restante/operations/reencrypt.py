@@ -78,9 +78,9 @@ ENCRYPTED_COLUMNS = (
     ),
     EncryptedColumn(
         MemberChannel.destination_encrypted,
-        MemberChannel.operator_id,
+        MemberChannel.member_id,
         purpose=lambda _: channels.ENCRYPTION_PURPOSE,
-        context=lambda row: row.operator_id.hex(),
+        context=lambda row: row.member_id.hex(),
     ),
 )
 

@@ -122,14 +122,14 @@ def _update_inbox_rows(table: Table, recipient_id: bytes) -> Update:
 
 @dataclass(frozen=True, slots=True)
 class EndedLogins:
-    """The numbers of device logins and operator sessions that were ended."""
+    """The numbers of device logins and member sessions that were ended."""
 
     logins: int
     sessions: int
 
 
 def end_logins(session: Session) -> EndedLogins:
-    """End all device logins and operator sessions. Client secrets and registered keys stay valid.
+    """End all device logins and member sessions. Client secrets and registered keys stay valid.
 
     Repeating this is safe. It also ends those that have started since.
     """

@@ -14,8 +14,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.agents import add_agent, pause_agent
 from restante.accounts.grants import replace_grants
+from restante.accounts.members import AdminCaller, Member
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.operators import Administrator, Operator
 from restante.accounts.projects import load_projects
 from restante.callbacks.approval import ChallengeResult, record_challenge
 from restante.callbacks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
@@ -75,7 +75,7 @@ The change looks good, with **two problems**:
 """
 
 
-def can_load_sample_data(session: Session, member: Operator) -> bool:
+def can_load_sample_data(session: Session, member: Member) -> bool:
     """Return whether the member's tenant is the demo, and has no sample data yet."""
     return (
         member.tenant_name == TENANT
@@ -85,7 +85,7 @@ def can_load_sample_data(session: Session, member: Operator) -> bool:
 
 
 def load_sample_data(
-    session: Session, admin: Administrator, member: Operator, secrets: CallbackSecrets
+    session: Session, admin: AdminCaller, member: Member, secrets: CallbackSecrets
 ) -> None:
     """Create the sample data, with a question for `member`. A second call does nothing."""
     if not can_load_sample_data(session, member):
@@ -124,7 +124,7 @@ def load_sample_data(
         record_challenge(session, admin.tenant_id, challenge, result, audit=audit)
 
 
-def _add_agent(session: Session, admin: Administrator, name: str) -> Principal:
+def _add_agent(session: Session, admin: AdminCaller, name: str) -> Principal:
     name = f"sample-{name}"
     return Principal(
         tenant_id=admin.tenant_id,
@@ -145,7 +145,7 @@ def _claim(session: Session, agent: Principal) -> bytes:
     return not_null(decode_id(Prefix.EVENT, orjson.loads(event)["event_id"]))
 
 
-def _ask_member(session: Session, admin: Administrator, agent: Principal, member: Operator) -> None:
+def _ask_member(session: Session, admin: AdminCaller, agent: Principal, member: Member) -> None:
     inbox = create_question_inbox(
         session,
         admin,

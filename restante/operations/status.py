@@ -1,6 +1,6 @@
 """Report the state of an installation: its processes, its maintenance backlog and its database.
 
-The reports are for platform operators and contain no tenant data.
+The reports are for platform members and contain no tenant data.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from datetime import datetime
 from sqlalchemy import Table, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.inbox.timers import oldest_due
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback
@@ -51,9 +51,9 @@ class SystemStatus:
     sampled_at: datetime | None
 
 
-def load_system_status(session: Session, operator: Operator) -> SystemStatus:
+def load_system_status(session: Session, member: Member) -> SystemStatus:
     """Return the current system status, or raise PermissionDenied."""
-    require(operator.role, Permission.TENANTS_READ)
+    require(member.role, Permission.TENANTS_READ)
     now = database_now(session)
     nodes = session.execute(
         select(Node.node_id, Node.seen_at, func.count(OpenStream.stream_id).label("streams"))
@@ -80,9 +80,9 @@ def load_system_status(session: Session, operator: Operator) -> SystemStatus:
     )
 
 
-def database_report(session: Session, operator: Operator) -> tuple[ServerReport, str | None]:
+def database_report(session: Session, member: Member) -> tuple[ServerReport, str | None]:
     """Return the database server's diagnostics and the schema revision, or raise PermissionDenied."""
-    require(operator.role, Permission.TENANTS_READ)
+    require(member.role, Permission.TENANTS_READ)
     connection = session.connection()
     return check_connection(connection), revision_through(connection)
 

@@ -61,13 +61,13 @@ class PrincipalKind(StrEnum):
     """The kind of caller.
 
     Agents and services are API clients. A source is a principal only while it publishes a verified
-    delivery, and an operator only while they send an event from the console. Neither can get a token.
+    delivery, and a member only while they send an event from the console. Neither can get a token.
     """
 
     AGENT = "agent"
     SERVICE = "service"
     SOURCE = "source"
-    OPERATOR = "operator"
+    MEMBER = "member"
 
     @property
     def prefix(self) -> Prefix:
@@ -82,7 +82,7 @@ _ID_PREFIXES = {
     PrincipalKind.AGENT: Prefix.AGENT,
     PrincipalKind.SERVICE: Prefix.SERVICE,
     PrincipalKind.SOURCE: Prefix.SOURCE,
-    PrincipalKind.OPERATOR: Prefix.OPERATOR,
+    PrincipalKind.MEMBER: Prefix.MEMBER,
 }
 
 
@@ -90,7 +90,7 @@ _ID_PREFIXES = {
 class Project:
     """The parts of a project that operations need.
 
-    An event with more than `max_hops` hops starts in quarantine. Operators can read a completed
+    An event with more than `max_hops` hops starts in quarantine. Members can read a completed
     event's payload for `keep_payload_seconds`. `max_attempts` and `backoff` are the defaults for a
     publication's fields of the same names.
     """
@@ -123,7 +123,7 @@ class Principal:
     signed: bool = False
     # The protocols that the tenant has turned on.
     protocols: tuple[AgentProtocol, ...] = tuple(AgentProtocol)
-    # Whether operators answer the agent's inbox. If so, its claim scopes have no effect.
+    # Whether members answer the agent's inbox. If so, its claim scopes have no effect.
     answered_by_people: bool = False
     # A principal is reused until its permissions change, and each request repeats these lookups.
     _allowed_projects: dict[ScopeAction, tuple[Project, ...]] = field(

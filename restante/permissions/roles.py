@@ -1,7 +1,7 @@
-"""Operator roles and their permissions.
+"""Member roles and their permissions.
 
 `RULES` is the single source for the console, the API and docs/reference/scopes-and-roles.md.
-A tenant permission applies only to the operator's own tenant. An action that only reduces access
+A tenant permission applies only to the member's own tenant. An action that only reduces access
 has a permission of its own, which never requires re-authentication.
 """
 
@@ -16,7 +16,7 @@ from restante.permissions.scopes import TenantScope
 
 
 class Role(StrEnum):
-    """The role of an operator. Each operator has exactly one."""
+    """The role of a member. Each member has exactly one."""
 
     OPERATOR = "operator"
     TENANT_ADMIN = "tenant_admin"
@@ -52,9 +52,9 @@ class Permission(StrEnum):
     CALLBACKS_SUSPEND = "callbacks.suspend"
     SOURCES_WRITE = "sources.write"
     DATA_ERASE = "data.erase"
-    OPERATORS_READ = "operators.read"
-    OPERATORS_WRITE = "operators.write"
-    OPERATORS_DISABLE = "operators.disable"
+    MEMBERS_READ = "members.read"
+    MEMBERS_WRITE = "members.write"
+    MEMBERS_DISABLE = "members.disable"
     SETTINGS_WRITE = "settings.write"
     TENANTS_READ = "tenants.read"
     TENANTS_WRITE = "tenants.write"
@@ -69,9 +69,9 @@ class PermissionRule:
     Attributes:
         description: What the permission allows, as a verb phrase.
         roles: The roles that have it.
-        requires_sudo: Whether the operator must have re-authenticated in the last few minutes.
+        requires_sudo: Whether the member must have re-authenticated in the last few minutes.
         scope: The scope that gives a service the same access through the API, if there is one.
-        remedy: Advice for an operator whose role lacks the permission.
+        remedy: Advice for a member whose role lacks the permission.
     """
 
     description: str
@@ -196,13 +196,13 @@ RULES: Mapping[Permission, PermissionRule] = {
         requires_sudo=True,
         scope=TenantScope.DATA_ERASE,
     ),
-    Permission.OPERATORS_READ: PermissionRule("view members and their sessions", _ADMIN),
-    Permission.OPERATORS_WRITE: PermissionRule(
+    Permission.MEMBERS_READ: PermissionRule("view members and their sessions", _ADMIN),
+    Permission.MEMBERS_WRITE: PermissionRule(
         "invite and enable members, change their roles and create recovery links",
         _ADMIN,
         requires_sudo=True,
     ),
-    Permission.OPERATORS_DISABLE: PermissionRule(
+    Permission.MEMBERS_DISABLE: PermissionRule(
         "disable members, and revoke their sessions and passkeys", _ADMIN
     ),
     Permission.SETTINGS_WRITE: PermissionRule(

@@ -14,7 +14,7 @@ import orjson
 from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import RestanteError
@@ -163,17 +163,17 @@ def publish_correction(
 
 
 def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
-    """Return the envelope's `producer` field. Agents never see an operator's name."""
-    name: str | None = "operator"
+    """Return the envelope's `producer` field. Agents never see a member's name."""
+    name: str | None = "member"
     if by.kind is ActorKind.SERVICE:
         query = select(Client.name).filter_by(principal_id=decode_id(Prefix.SERVICE, by.id or ""))
         name = session.scalar(query)
     return {"kind": by.kind, "id": by.id, "name": name or by.id, "signed": False}
 
 
-def check_may_amend(session: Session, administrator: Administrator) -> None:
+def check_may_amend(session: Session, admin: AdminCaller) -> None:
     """Raise PermissionDenied if a new payload could replace values that the caller cannot see."""
-    if load_redacted_paths(session, administrator):
+    if load_redacted_paths(session, admin):
         raise PermissionDenied(
             "Amending replaces the whole payload, and some payload fields are redacted for your "
             "role. Ask a tenant admin to amend the event, or redrive or discard it."

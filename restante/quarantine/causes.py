@@ -15,7 +15,7 @@ from itertools import zip_longest
 from sqlalchemy import func
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox.error_masks import mask_variables
 from restante.inbox.error_text import clean_error, summarize_error
@@ -58,12 +58,10 @@ class FailureCause(CauseCount):
     recipient_id: str
 
 
-def list_groups(
-    session: Session, administrator: Administrator, filters: FailureFilter
-) -> list[FailureCause]:
+def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) -> list[FailureCause]:
     """Return up to MAX_GROUPS causes that match the filter, most frequent first."""
-    administrator.require(Permission.QUARANTINE_READ)
-    tenant_id, failure = administrator.tenant_id, EventFailure
+    admin.require(Permission.QUARANTINE_READ)
+    tenant_id, failure = admin.tenant_id, EventFailure
     signature, at = failure.failure_signature, failure.quarantined_at
     groups = (
         select_failures(tenant_id, filters, signature, func.count(), func.min(at), func.max(at))
@@ -104,7 +102,7 @@ def list_groups(
 
 def mark_variants(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     filters: FailureFilter,
     causes: Sequence[FailureCause],
 ) -> list[FailureCause]:
@@ -112,7 +110,7 @@ def mark_variants(
 
     def has_variants(cause: FailureCause) -> bool:
         of_cause = replace(filters, failure_signature=cause.failure_signature)
-        latest = _select_latest(administrator, of_cause, VARIANT_SCAN_LIMIT)
+        latest = _select_latest(admin, of_cause, VARIANT_SCAN_LIMIT)
         messages = session.scalars(latest.with_only_columns(EventFailure.message))
         return len(set(messages)) > 1
 
@@ -139,10 +137,10 @@ def find_differences(causes: Sequence[FailureCause]) -> dict[str, str]:
     return differences
 
 
-def _select_latest(administrator: Administrator, filters: FailureFilter, limit: int) -> AnySelect:
+def _select_latest(admin: AdminCaller, filters: FailureFilter, limit: int) -> AnySelect:
     """Build a query for the signature, time and id of the latest matching events."""
     columns = (EventFailure.failure_signature, EventFailure.quarantined_at, EventFailure.event_id)
-    query = select_failures(administrator.tenant_id, filters, *columns)
+    query = select_failures(admin.tenant_id, filters, *columns)
     return query.order_by(EventFailure.quarantined_at.desc()).limit(limit)
 
 
@@ -159,12 +157,10 @@ class CauseBreakdown:
     senders: list[tuple[str, int]]
 
 
-def load_breakdown(
-    session: Session, administrator: Administrator, filters: FailureFilter
-) -> CauseBreakdown:
+def load_breakdown(session: Session, admin: AdminCaller, filters: FailureFilter) -> CauseBreakdown:
     """Count the latest BREAKDOWN_SIZE events that match the filter, by inbox and by sender."""
-    administrator.require(Permission.QUARANTINE_READ)
-    latest = _select_latest(administrator, filters, BREAKDOWN_SIZE)
+    admin.require(Permission.QUARANTINE_READ)
+    latest = _select_latest(admin, filters, BREAKDOWN_SIZE)
     rows = session.execute(latest.with_only_columns(EventFailure.recipient_id, EVENT_SENDER)).all()
     inboxes = Counter(encode_id(Prefix.AGENT, recipient_id) for recipient_id, _ in rows)
     senders = Counter(sender for _, sender in rows)

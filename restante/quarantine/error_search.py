@@ -7,7 +7,7 @@ from typing import NamedTuple
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.models.inbox import EventFailure
 from restante.quarantine.causes import list_groups
@@ -28,9 +28,7 @@ class ErrorMatch(NamedTuple):
     is_quarantined: bool
 
 
-def find_errors(
-    session: Session, administrator: Administrator, text: str, *, limit: int
-) -> list[ErrorMatch]:
+def find_errors(session: Session, admin: AdminCaller, text: str, *, limit: int) -> list[ErrorMatch]:
     """Return up to `limit` causes whose code or message contains `text`, ignoring case.
 
     It searches the latest error of every cause in the quarantine. Messages of one cause differ in
@@ -47,7 +45,7 @@ def find_errors(
             encode_id(Prefix.EVENT, cause.sample_id),
             is_quarantined=True,
         )
-        for cause in list_groups(session, administrator, FailureFilter())
+        for cause in list_groups(session, admin, FailureFilter())
         if text.lower() in f"{cause.code}\n{cause.message}".lower()
     }
     failure = EventFailure
@@ -56,7 +54,7 @@ def find_errors(
         latest = (
             select(failure.failure_signature, failure.code, failure.message, failure.event_id)
             .with_hint(EventFailure, FailureFilter().index_hint(), "mysql")
-            .where(failure.tenant_id == administrator.tenant_id, condition)
+            .where(failure.tenant_id == admin.tenant_id, condition)
             .order_by(at.desc())
             .limit(SCAN_LIMIT)
             .subquery()

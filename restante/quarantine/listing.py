@@ -10,7 +10,7 @@ import orjson
 from sqlalchemy import and_, or_, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.context import PAGE_BYTES
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
@@ -33,18 +33,18 @@ COUNT_CAP = 10_000
 
 
 def count_quarantined(
-    session: Session, administrator: Administrator, failure_signature: str | None = None
+    session: Session, admin: AdminCaller, failure_signature: str | None = None
 ) -> int:
     """Count the quarantined events of the tenant or of one cause, stopping at `COUNT_CAP` + 1."""
-    administrator.require(Permission.QUARANTINE_READ)
+    admin.require(Permission.QUARANTINE_READ)
     filters = FailureFilter(failure_signature=failure_signature)
-    query = select_failures(administrator.tenant_id, filters, EventFailure.quarantined_at)
+    query = select_failures(admin.tenant_id, filters, EventFailure.quarantined_at)
     return count_rows(session, query.limit(COUNT_CAP + 1))
 
 
 def list_quarantined(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     filters: FailureFilter,
     *,
     limit: int,
@@ -56,10 +56,10 @@ def list_quarantined(
     Raises:
         PageTokenInvalid: The token does not belong to this list.
     """
-    administrator.require(Permission.QUARANTINE_READ)
+    admin.require(Permission.QUARANTINE_READ)
     # The token ignores `since`, because a relative range such as "the last hour" moves between
     # pages.
-    list_key = ("quarantined", administrator.tenant_id.hex(), repr(replace(filters, since=None)))
+    list_key = ("quarantined", admin.tenant_id.hex(), repr(replace(filters, since=None)))
     position = pagination.decode(session, list_key, token)
     at, signature, id_ = (
         EventFailure.quarantined_at,
@@ -67,7 +67,7 @@ def list_quarantined(
         EventFailure.event_id,
     )
     query = (
-        select_failures(administrator.tenant_id, filters, at, signature, id_)
+        select_failures(admin.tenant_id, filters, at, signature, id_)
         .order_by(at.desc(), signature.desc(), id_.desc())  # This is the index order.
         .limit(limit + 1)
     )

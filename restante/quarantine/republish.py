@@ -11,7 +11,7 @@ import orjson
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import can_receive
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused
@@ -49,13 +49,13 @@ class Republished:
 
 
 def republish(
-    session: Session, administrator: Administrator, event_id: bytes | None, *, reason: str
+    session: Session, admin: AdminCaller, event_id: bytes | None, *, reason: str
 ) -> Republished:
     """Publish a copy of an event that expired at the end of the retention period, at most once.
 
     Args:
         session: The open transaction.
-        administrator: The operator or service, who becomes the producer of the copy.
+        admin: The member or service, who becomes the producer of the copy.
         event_id: The expired event, which stays expired. None stands for a malformed id.
         reason: Text for the audit log and the expired event's timeline.
 
@@ -64,8 +64,8 @@ def republish(
         RepublishRefused: The event is not eligible. The error's `reason` says why.
 
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
-    tenant_id, actor = administrator.tenant_id, administrator.audit.actor
+    admin.require(Permission.EVENTS_REDRIVE)
+    tenant_id, actor = admin.tenant_id, admin.audit.actor
     recipient_id = rows.find_tenant_event(session, tenant_id, event_id).recipient_id
     inbox = lock_inboxes(session, [recipient_id])[recipient_id]
     # Read it again under the lock, which a concurrent republish holds until it commits.
@@ -95,7 +95,7 @@ def republish(
     )
     timeline.add_entries(session, [entry], now)
     action = Action.EVENT_REPUBLISH
-    administrator.record(session, action, old_id, reason=f"as {new_public_id}: {reason}")
+    admin.record(session, action, old_id, reason=f"as {new_public_id}: {reason}")
     return Republished(new_public_id, encode_id(Prefix.AGENT, recipient_id), old_id)
 
 

@@ -1,6 +1,6 @@
-"""Choose the operators who answer an agent's inbox (`answered_by`).
+"""Choose the members who answer an agent's inbox (`answered_by`).
 
-While an inbox has such operators, the agent's claim scopes have no effect (see `Principal`). Every
+While an inbox has such members, the agent's claim scopes have no effect (see `Principal`). Every
 API transaction confirms its caller, so a change applies to the next request on every node.
 """
 
@@ -15,7 +15,7 @@ from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts import operators
+from restante.accounts import members
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, lock_live_client
 from restante.accounts.projects import load_projects
@@ -25,32 +25,31 @@ from restante.errors import ValidationFailed
 from restante.inbox import indexes
 from restante.inbox.leasing.settle import Release, settle_many
 from restante.models.inbox import InboxEvent, LeaseEntry
-from restante.models.members import Member
 from restante.models.questions import Answerer
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
 
 MAX_ANSWERERS = 100
-"""The number of operators who can answer one inbox."""
+"""The number of members who can answer one inbox."""
 MAX_INBOXES = 100
-"""The number of inboxes that one operator can answer. It bounds the cost of their question list."""
+"""The number of inboxes that one member can answer. It bounds the cost of their question list."""
 _RELEASE_BATCH_SIZE = 500
 
 
 def list_answerers(session: Session, agent: Client) -> list[str]:
-    """Return the sorted email addresses of the operators who answer an agent's inbox."""
+    """Return the sorted email addresses of the members who answer an agent's inbox."""
     return sorted(_load_answerers(session, agent.id)) if agent.answered_by_people else []
 
 
-def is_answerer(session: Session, operator_id: bytes, agent_id: bytes | None) -> bool:
-    """Return whether an operator answers an agent's inbox."""
-    query = select(Answerer.__table__).filter_by(agent_id=agent_id, operator_id=operator_id)
+def is_answerer(session: Session, member_id: bytes, agent_id: bytes | None) -> bool:
+    """Return whether a member answers an agent's inbox."""
+    query = select(Answerer.__table__).filter_by(agent_id=agent_id, member_id=member_id)
     return session.execute(query).first() is not None
 
 
 def change_agent_and_answerers(
-    session: Session, admin: operators.Administrator, public_id: str, changes: Mapping[str, Any]
+    session: Session, admin: members.AdminCaller, public_id: str, changes: Mapping[str, Any]
 ) -> Client:
     """Do the work of `change_agent`, and of `set_answerers` if `changes` has `answered_by`."""
     settings = dict(changes)
@@ -62,20 +61,20 @@ def change_agent_and_answerers(
 
 
 def set_answerers(
-    session: Session, admin: operators.Administrator, public_id: str, emails: Sequence[str]
+    session: Session, admin: members.AdminCaller, public_id: str, emails: Sequence[str]
 ) -> Client:
-    """Replace the operators who answer an agent's inbox, and return the agent.
+    """Replace the members who answer an agent's inbox, and return the agent.
 
     When people take an inbox over, the events that the agent holds are released, without counting a
     failed attempt. If the list does not change, nothing is audited.
 
     Args:
-        emails: Addresses of the tenant's operators. Case and duplicates are ignored. An empty list
+        emails: Addresses of the tenant's members. Case and duplicates are ignored. An empty list
             lets the agent claim its own events again.
 
     Raises:
         NotFound: The agent does not exist or is removed.
-        ValidationFailed: An address is not an operator's, a new operator is disabled, or a limit is
+        ValidationFailed: An address is not a member's, a new member is disabled, or a limit is
             exceeded.
     """
     admin.require(Permission.ANSWERERS_WRITE)
@@ -86,9 +85,9 @@ def set_answerers(
     if not added and not removed:
         return agent
     for email in removed:
-        session.execute(delete(Answerer).filter_by(agent_id=agent.id, operator_id=before[email].id))
+        session.execute(delete(Answerer).filter_by(agent_id=agent.id, member_id=before[email].id))
     for email in added:
-        session.execute(insert(Answerer).values(agent_id=agent.id, operator_id=after[email].id))
+        session.execute(insert(Answerer).values(agent_id=agent.id, member_id=after[email].id))
     session.execute(
         update(models.accounts.Client)
         .filter_by(principal_id=agent.id)
@@ -118,19 +117,19 @@ def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Princip
     return Principal(tenant_id, PrincipalKind.AGENT, agent.id, agent.name, scopes, projects)
 
 
-def _load_answerers(session: Session, agent_id: bytes) -> dict[str, operators.Operator]:
+def _load_answerers(session: Session, agent_id: bytes) -> dict[str, members.Member]:
     rows = session.execute(
-        operators.select_operators()
-        .join(Answerer, Answerer.operator_id == Member.operator_id)
+        members.select_members()
+        .join(Answerer, Answerer.member_id == models.members.Member.member_id)
         .where(Answerer.agent_id == agent_id)
     )
-    return {row.email: operators.OPERATORS.build(row) for row in rows}
+    return {row.email: members.MEMBERS.build(row) for row in rows}
 
 
 def check_emails(
     session: Session, tenant_id: bytes, emails: Sequence[str], current: Collection[str] = ()
-) -> dict[str, operators.Operator]:
-    """Return the operators with these addresses, by normalised address.
+) -> dict[str, members.Member]:
+    """Return the members with these addresses, by normalised address.
 
     Those in `current` already answer the inbox. Raises ValidationFailed as `set_answerers` does.
     """
@@ -138,14 +137,14 @@ def check_emails(
         raise ValidationFailed.at(
             "/answered_by", f"must have at most {MAX_ANSWERERS} items, but has {len(emails)}"
         )
-    found: dict[str, operators.Operator] = {}
+    found: dict[str, members.Member] = {}
     errors = []
     for index, email in enumerate(emails):
         try:
-            member = operators.lookup_operator(session, email, tenant_id)
+            member = members.find_member_by_email(session, email, tenant_id)
         except ValidationFailed:
             detail: str | None = (
-                f"{email[: operators.MAX_EMAIL_LENGTH]!r} is not a valid email address"
+                f"{email[: members.MAX_EMAIL_LENGTH]!r} is not a valid email address"
             )
         else:
             if member is None:
@@ -160,16 +159,16 @@ def check_emails(
     return found
 
 
-def _explain_refusal(session: Session, member: operators.Operator) -> str | None:
-    """Return why an operator cannot answer one more inbox, or None."""
-    if member.status is operators.OperatorStatus.DISABLED:
+def _explain_refusal(session: Session, member: members.Member) -> str | None:
+    """Return why a member cannot answer one more inbox, or None."""
+    if member.status is members.MemberStatus.DISABLED:
         return f"{member.email} is disabled. Enable this member first"
     count = session.execute(
         select(func.count())
         .select_from(Answerer)
         .join(models.accounts.Client, models.accounts.Client.principal_id == Answerer.agent_id)
         .where(
-            Answerer.operator_id == member.id, models.accounts.Client.status != ClientStatus.REMOVED
+            Answerer.member_id == member.id, models.accounts.Client.status != ClientStatus.REMOVED
         )
     )
     if count.scalar_one() >= MAX_INBOXES:

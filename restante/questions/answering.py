@@ -1,4 +1,4 @@
-"""Show a question to an operator who may answer it, and record the answer.
+"""Show a question to a member who may answer it, and record the answer.
 
 An answer claims and acknowledges the event in one transaction, under the lock of the event's row.
 An event's payload never changes while it can be answered: an amendment is a new event, and erasing
@@ -18,7 +18,7 @@ from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, load_agent
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.accounts.redaction import TOKEN
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -122,7 +122,7 @@ class RecordedAnswer:
 
     event_id: bytes
     recipient_id: bytes
-    operator_id: bytes
+    member_id: bytes
     email: str
     decision: str
     summary: str
@@ -160,12 +160,12 @@ class Question:
         return decode_string(self.answer_value)
 
 
-def read_question(session: Session, person: Operator, event_id: bytes | None) -> Question:
+def read_question(session: Session, person: Member, event_id: bytes | None) -> Question:
     """Return a question without redaction. The caller audits the read (see `listing.audit_reads`).
 
     Raises:
-        NotFound: The operator's tenant has no such event.
-        NotAnAnswerer: The operator does not answer the event's inbox.
+        NotFound: The member's tenant has no such event.
+        NotAnAnswerer: The member does not answer the event's inbox.
     """
     event, agent = _find_question(session, person, event_id)
     timers.run_due(session, agent.id, nowait=True)
@@ -197,15 +197,15 @@ def load_answer(session: Session, event_id: bytes) -> RecordedAnswer | None:
 
 
 def answer_question(
-    session: Session, person: Operator, audit: AuditContext, event_id: bytes | None, reply: Reply
+    session: Session, person: Member, audit: AuditContext, event_id: bytes | None, reply: Reply
 ) -> None:
     """Complete a question with the result `{"decision", "value"}`, and record who answered.
 
     If the same person repeats the same reply, nothing happens.
 
     Raises:
-        NotFound: The operator's tenant has no such event.
-        NotAnAnswerer: The operator does not answer the event's inbox.
+        NotFound: The member's tenant has no such event.
+        NotAnAnswerer: The member does not answer the event's inbox.
         QuestionClosed: The question is not open, for example because someone answered first.
         ValidationFailed: The reply does not fit the question. Nothing was changed.
     """
@@ -218,7 +218,7 @@ def answer_question(
         or _get_state(row, agent, now) is not QuestionState.OPEN
     ):
         repeated = select(Answer.event_id).filter_by(
-            event_id=event.event_id, operator_id=person.id, reply_hash=reply.fingerprint
+            event_id=event.event_id, member_id=person.id, reply_hash=reply.fingerprint
         )
         if session.execute(repeated).first() is None:
             raise QuestionClosed
@@ -238,7 +238,7 @@ def answer_question(
         insert(Answer).values(
             event_id=row.event_id,
             recipient_id=agent.id,
-            operator_id=person.id,
+            member_id=person.id,
             email=person.email,
             decision=reply.decision.value,
             summary=content.summary,
@@ -251,7 +251,7 @@ def answer_question(
 
 
 def _find_question(
-    session: Session, person: Operator, event_id: bytes | None
+    session: Session, person: Member, event_id: bytes | None
 ) -> tuple[rows.LocatedEvent, Client]:
     tenant_id = not_null(person.tenant_id)
     event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)

@@ -12,7 +12,7 @@ from restante.accounts.agents import add_agent
 from restante.accounts.caps import lock_tenant_row
 from restante.accounts.clients import Client, ClientStatus, lookup_client
 from restante.accounts.grants import get_grants, replace_grants
-from restante.accounts.operators import Administrator, Operator, get_operator
+from restante.accounts.members import AdminCaller, Member, get_member
 from restante.accounts.projects import load_projects
 from restante.audit.entries import AuditContext
 from restante.errors import ValidationFailed
@@ -32,14 +32,14 @@ class NoDefaultInbox(Exception):
 
 def create_question_inbox(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     *,
     name: str,
     description: str | None,
     project: str | None,
     emails: Sequence[str],
 ) -> Client:
-    """Create an agent without credentials, whose inbox these operators answer.
+    """Create an agent without credentials, whose inbox these members answer.
 
     Args:
         project: The slug of the project in which agents can ask, or None for all projects.
@@ -75,7 +75,7 @@ def prepare_default_inbox(
     """
     lock_tenant_row(session, asker.tenant_id)
     member = _find_approver(session, credential_id)
-    admin = Administrator.from_operator(member, audit, sudo=True)  # Approving the login needed it.
+    admin = AdminCaller.from_member(member, audit, sudo=True)  # Approving the login needed it.
     slugs = [project.slug for project in asker.allowed_projects(ScopeAction.PUBLISH)]
     for number in count(1):  # A removed agent keeps its name.
         # Other agents can list the name, so it is not the member's address.
@@ -98,13 +98,13 @@ def prepare_default_inbox(
     return inbox, slugs
 
 
-def _find_approver(session: Session, credential_id: bytes) -> Operator:
+def _find_approver(session: Session, credential_id: bytes) -> Member:
     query = select(Login.approved_by).filter_by(family_id=credential_id)
     if (member_id := session.scalar(query)) is None:
         raise NoDefaultInbox(
             f"This client uses a secret or a key, not a login that a member approved. {_REMEDY}"
         )
-    member = get_operator(session, member_id)
+    member = get_member(session, member_id)
     if member.is_locked_out or not role_allows(member.role, Permission.ANSWERERS_WRITE):
         raise NoDefaultInbox(
             f"The member who approved this login is disabled or no longer a tenant admin. {_REMEDY}"

@@ -1,4 +1,4 @@
-"""List the open and the answered questions of the inboxes that an operator answers."""
+"""List the open and the answered questions of the inboxes that a member answers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
-from restante.accounts.operators import Administrator, Operator
+from restante.accounts.members import AdminCaller, Member
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -88,7 +88,7 @@ class CausingEvent(NamedTuple):
 
 
 def load_causes(
-    session: Session, admin: Administrator, question_ids: Collection[str]
+    session: Session, admin: AdminCaller, question_ids: Collection[str]
 ) -> dict[str, CausingEvent]:
     """Return the events that caused questions, by the question's public id.
 
@@ -116,43 +116,41 @@ def load_causes(
     return causes
 
 
-def list_inboxes(session: Session, person: Operator) -> list[Client]:
-    """Return the inboxes that an operator answers, by name. Removed agents are left out."""
+def list_inboxes(session: Session, person: Member) -> list[Client]:
+    """Return the inboxes that a member answers, by name. Removed agents are left out."""
     found = session.execute(
         select_clients()
         .join(Answerer, Answerer.agent_id == models.accounts.Client.principal_id)
         .where(
-            Answerer.operator_id == person.id, models.accounts.Client.status != ClientStatus.REMOVED
+            Answerer.member_id == person.id, models.accounts.Client.status != ClientStatus.REMOVED
         )
     )
     return sorted(map(CLIENTS.build, found), key=lambda agent: agent.name)
 
 
-def count_open(session: Session, person: Operator) -> int:
-    """Count the questions that an operator can answer now, up to `COUNT_CAP` + 1."""
+def count_open(session: Session, person: Member) -> int:
+    """Count the questions that a member can answer now, up to `COUNT_CAP` + 1."""
     return count_rows(session, _select_open(person, database_now(session)).limit(COUNT_CAP + 1))
 
 
 def list_deadlines(
-    session: Session, person: Operator, now: datetime, *, limit: int
+    session: Session, person: Member, now: datetime, *, limit: int
 ) -> list[QuestionDeadline]:
-    """Return up to `limit` of an operator's open questions, with one query that takes no locks."""
+    """Return up to `limit` of a member's open questions, with one query that takes no locks."""
     query = _select_open(person, now).add_columns(
         InboxEvent.expires_at, models.accounts.Client.name
     )
     return [QuestionDeadline(*row) for row in session.execute(query.limit(limit))]
 
 
-def sum_inbox_heads(session: Session, person: Operator) -> int:
-    """Return a number that grows whenever an event arrives in an inbox that an operator answers."""
+def sum_inbox_heads(session: Session, person: Member) -> int:
+    """Return a number that grows whenever an event arrives in an inbox that a member answers."""
     heads = select(Inbox.head).join(Answerer, Answerer.agent_id == Inbox.recipient_id)
-    return sum(session.scalars(heads.where(Answerer.operator_id == person.id)))
+    return sum(session.scalars(heads.where(Answerer.member_id == person.id)))
 
 
-def find_queue(
-    session: Session, person: Operator, inboxes: Sequence[Client]
-) -> list[QueuedQuestion]:
-    """Run the due timers of an operator's inboxes, and return their open questions, oldest first."""
+def find_queue(session: Session, person: Member, inboxes: Sequence[Client]) -> list[QueuedQuestion]:
+    """Run the due timers of a member's inboxes, and return their open questions, oldest first."""
     if not inboxes:
         return []
     refresh_summaries(session, [SummaryQuery(agent.id, ()) for agent in inboxes])
@@ -166,7 +164,7 @@ def find_queue(
 
 def list_open(
     session: Session,
-    person: Operator,
+    person: Member,
     inboxes: Sequence[Client],
     *,
     limit: int,
@@ -191,7 +189,7 @@ def list_open(
 
 def list_answered(
     session: Session,
-    person: Operator,
+    person: Member,
     inboxes: Sequence[Client],
     *,
     limit: int,
@@ -214,18 +212,18 @@ def list_answered(
 
 def audit_reads(
     session: Session,
-    person: Operator,
+    person: Member,
     audit: AuditContext,
     event_ids: Collection[str],
     *,
     reason: str,
     once: bool,
 ) -> None:
-    """Record in the audit log that an operator has seen questions without redaction.
+    """Record in the audit log that a member has seen questions without redaction.
 
     Args:
         event_ids: The public ids of the events.
-        reason: The place where the operator saw them.
+        reason: The place where the member saw them.
         once: Skip the events that already have such an entry. Pass it for lists and for
             polls, which would otherwise repeat their entries every few seconds.
     """
@@ -252,7 +250,7 @@ def audit_reads(
 _TARGET_INDEX_HINT = "FORCE INDEX (ix_restante_audit_entry_chain_id_target_number)"
 
 
-def _select_open(person: Operator, now: datetime) -> Select[datetime, bytes]:
+def _select_open(person: Member, now: datetime) -> Select[datetime, bytes]:
     """Select the fields of a `QueuedQuestion`. Each inbox and project is one range of the queue."""
     in_queue = and_(
         QueueEntry.recipient_id == Answerer.agent_id,
@@ -270,7 +268,7 @@ def _select_open(person: Operator, now: datetime) -> Select[datetime, bytes]:
         .join(QueueEntry, in_queue)
         .join(InboxEvent, indexes.is_event_of(QueueEntry.__table__))
         .where(
-            Answerer.operator_id == person.id,
+            Answerer.member_id == person.id,
             models.accounts.Client.status == ClientStatus.ACTIVE.value,
             ~models.accounts.Client.paused,
             or_(InboxEvent.expires_at.is_(None), InboxEvent.expires_at > now),

@@ -1,4 +1,4 @@
-"""Find the problems that a tenant's operators should look at first.
+"""Find the problems that a tenant's members should look at first.
 
 These are causes of quarantine, refused webhooks, schedules that paused themselves, long outages,
 ending logins, a full disk, and inboxes that are nearly full, growing, stalled or unattended.
@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.clients import Client, ClientStatus, load_agent
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import EndingLogin, list_ending_logins
 from restante.bulk.jobs import TriageJob
@@ -104,15 +104,15 @@ class StalledEvents:
 
 
 def list_stalled_events(
-    session: Session, administrator: Administrator, overviews: Sequence[inbox_reports.InboxOverview]
+    session: Session, admin: AdminCaller, overviews: Sequence[inbox_reports.InboxOverview]
 ) -> list[StalledEvents]:
     """Return the given inboxes that have stalled events, longest wait first.
 
     Claims take the lowest sequence number of each priority first, so events that were claimed
     before are at the head of their project's queue. Scanning the head is enough.
     """
-    administrator.require(Permission.EVENTS_READ)
-    tenant_id = administrator.tenant_id
+    admin.require(Permission.EVENTS_READ)
+    tenant_id = admin.tenant_id
     projects = [item.id for item in load_projects(session, tenant_id).values()]
     cutoff = database_now(session) - STALL_THRESHOLD
     found = []
@@ -245,7 +245,7 @@ class Alerts:
 
 def load_alerts(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     *,
     unroutable: int | None = None,
     snapshot: DepthSnapshot | None = None,
@@ -254,30 +254,28 @@ def load_alerts(
 
     A caller that has already counted the unroutable assignments passes the count in `unroutable`.
     """
-    administrator.require(Permission.EVENTS_READ)
-    groups = list_groups(session, administrator, FailureFilter())
+    admin.require(Permission.EVENTS_READ)
+    groups = list_groups(session, admin, FailureFilter())
     causes = [c for c in groups[:MAX_CAUSES] if c.count >= MINOR_CAUSE_SHARE * groups[0].count]
     if len(groups) == len(causes) + 1:  # Merging a single cause would save no row.
         causes = groups
     now = database_now(session)
     measure = measure_tenant if snapshot is None else snapshot.measure_tenant
-    depths = measure(session, administrator.tenant_id)
+    depths = measure(session, admin.tenant_id)
     depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
     ids = [depth.recipient_id for depth in depths]
-    overviews = list(_iter_overviews(session, administrator.tenant_id, ids[:MAX_INBOXES], now))
+    overviews = list(_iter_overviews(session, admin.tenant_id, ids[:MAX_INBOXES], now))
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
-    held = partial(_narrow, waiting, list_waits(session, administrator.tenant_id, waiting))
+    held = partial(_narrow, waiting, list_waits(session, admin.tenant_id, waiting))
     claimable = held(WaitReason.AGENT)
     overdue = [item for item in claimable if now - not_null(item.oldest_pending_at) >= LONG_WAIT]
     offline = [item for item in claimable if not item.can_claim(now)]
     expiries = {item.agent.id: find_near_expiry(session, item.agent.id, now) for item in offline}
-    review = partial(
-        callbacks.list_for_review, session, administrator, limit=callbacks.COUNT_CAP + 1
-    )
-    can_approve = administrator.role and role_allows(administrator.role, Permission.CALLBACKS_WRITE)
-    logins = list_ending_logins(session, administrator, limit=MAX_INBOXES)
+    review = partial(callbacks.list_for_review, session, admin, limit=callbacks.COUNT_CAP + 1)
+    can_approve = admin.role and role_allows(admin.role, Permission.CALLBACKS_WRITE)
+    logins = list_ending_logins(session, admin, limit=MAX_INBOXES)
     return Alerts(
         causes=causes,
         minor_causes=groups[len(causes) :],
@@ -286,21 +284,21 @@ def load_alerts(
         away=[item for item in offline if expiries[item.agent.id] or item in overdue],
         unclaimed=[item for item in overdue if item.can_claim(now)],
         first_expiry_at=min(filter(None, expiries.values()), default=None),
-        nearly_full=_list_nearly_full(session, administrator.tenant_id, depths),
-        outages=_list_long_outages(session, administrator.tenant_id, now),
-        stuck_events=list_stuck_events(session, administrator.tenant_id, now, limit=MAX_INBOXES),
+        nearly_full=_list_nearly_full(session, admin.tenant_id, depths),
+        outages=_list_long_outages(session, admin.tenant_id, now),
+        stuck_events=list_stuck_events(session, admin.tenant_id, now, limit=MAX_INBOXES),
         ending_logins=[login for login in reversed(logins) if not login.has_ended(now)],
         ended_logins=[login for login in logins if login.has_ended(now)],
         low_disk=find_low_disk(session.connection().engine),
-        stalled=list_stalled_events(session, administrator, not_removed),
+        stalled=list_stalled_events(session, admin, not_removed),
         paused=[item for item in active if item.agent.paused],
         without_access=held(WaitReason.ACCESS),
-        refusing_sources=list_refusing_sources(session, administrator, limit=MAX_PRODUCERS),
-        paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
-        webhooks=list_unhealthy(session, administrator),
-        stopped_jobs=list_stopped_jobs(session, administrator, limit=MAX_STOPPED_JOBS),
+        refusing_sources=list_refusing_sources(session, admin, limit=MAX_PRODUCERS),
+        paused_schedules=list_self_paused(session, admin, limit=MAX_PRODUCERS),
+        webhooks=list_unhealthy(session, admin),
+        stopped_jobs=list_stopped_jobs(session, admin, limit=MAX_STOPPED_JOBS),
         growth=find_growing_inboxes(session, overviews),
-        unroutable=count_unroutable(session, administrator) if unroutable is None else unroutable,
+        unroutable=count_unroutable(session, admin) if unroutable is None else unroutable,
         suspended=review(status=callbacks.Status.SUSPENDED).items,
         to_approve=review(status=callbacks.Status.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,

@@ -8,7 +8,7 @@ from datetime import datetime
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.bulk.jobs import TriageJob
 from restante.bulk.runner import CANARY_TIMEOUT
 from restante.errors import NotFound
@@ -38,11 +38,11 @@ class Canary:
     error: str | None
 
 
-def load_canary(session: Session, administrator: Administrator, job: TriageJob) -> Canary | None:
+def load_canary(session: Session, admin: AdminCaller, job: TriageJob) -> Canary | None:
     """Return the job's test event, or None if it has not sent one or the event was deleted."""
     try:
         event = rows.find_tenant_event(
-            session, administrator.tenant_id, job.canary_id, without=CONTENT_COLUMNS
+            session, admin.tenant_id, job.canary_id, without=CONTENT_COLUMNS
         )
     except NotFound:
         return None
@@ -52,7 +52,7 @@ def load_canary(session: Session, administrator: Administrator, job: TriageJob) 
     )
     return Canary(
         status=STATUS_BY_STATE[state],
-        inbox=read_inbox(session, administrator, encode_id(Prefix.AGENT, event.recipient_id)),
+        inbox=read_inbox(session, admin, encode_id(Prefix.AGENT, event.recipient_id)),
         is_blocked=state is State.WAITING,
         deadline=event.row.claimed_at + CANARY_TIMEOUT if state is State.CLAIMED else None,
         error=session.scalar(error),

@@ -13,7 +13,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, list_clients
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
@@ -40,7 +40,7 @@ class Checklist:
     has_events: bool
 
 
-def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
+def load_checklist(session: Session, admin: AdminCaller) -> Checklist | None:
     """Return the tenant's progress, or None if it is set up or has dismissed the checklist."""
     admin.require(Permission.EVENTS_READ)
     tenant_id = admin.tenant_id

@@ -16,7 +16,7 @@ import orjson
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
@@ -97,7 +97,7 @@ class Conversation:
 
 def read_conversation(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     correlation_id: str,
     *,
     limit: int,
@@ -110,15 +110,15 @@ def read_conversation(
     `shows_contents` adds the redacted contents. Pass it only within ACCESS_MINUTES of the
     administrator's call to `open_conversation`, which audits the read.
     """
-    administrator.require(Permission.EVENTS_READ)
-    all_ids = ConversationIds(session, administrator, correlation_id)
+    admin.require(Permission.EVENTS_READ)
+    all_ids = ConversationIds(session, admin, correlation_id)
     last_ids = all_ids.last(limit)
     if not last_ids:
         return None
     first_id = (all_ids.first(1) or last_ids)[0]
     start = last_ids[-1] if start and start > last_ids[0] else start or first_id
     ids, older_ids = all_ids.first(limit + 1, start=start), all_ids.last(limit, before=start)
-    rules = load_redacted_paths(session, administrator) if shows_contents else None
+    rules = load_redacted_paths(session, admin) if shows_contents else None
     now = database_now(session)
     messages = _load_messages(session, ids[:limit], now, rules)
     outer_ids = sorted({first_id, last_ids[0]} - set(ids[:limit]))
@@ -139,7 +139,7 @@ def read_conversation(
     )
 
 
-def open_conversation(session: Session, administrator: Administrator, correlation_id: str) -> None:
+def open_conversation(session: Session, admin: AdminCaller, correlation_id: str) -> None:
     """Audit that the administrator reads a conversation's contents.
 
     The entry names the first event, because a correlation id can be erased and the log cannot.
@@ -147,13 +147,13 @@ def open_conversation(session: Session, administrator: Administrator, correlatio
     Raises:
         NotFound: No event of the tenant has this correlation id.
     """
-    administrator.require(Permission.EVENTS_READ)
-    first_ids = ConversationIds(session, administrator, correlation_id).first(1)
+    admin.require(Permission.EVENTS_READ)
+    first_ids = ConversationIds(session, admin, correlation_id).first(1)
     if not first_ids:
         raise NotFound
     target = encode_id(Prefix.EVENT, first_ids[0])
     reason = f"all events in this event's conversation, for up to {ACCESS_MINUTES} minutes"
-    administrator.record(session, Action.PAYLOAD_READ, target, reason=reason)
+    admin.record(session, Action.PAYLOAD_READ, target, reason=reason)
 
 
 MAX_THREAD_DEPTH = 6
@@ -174,12 +174,12 @@ class ThreadEntry:
 
 
 def load_thread(
-    session: Session, administrator: Administrator, correlation_id: str, *, limit: int
+    session: Session, admin: AdminCaller, correlation_id: str, *, limit: int
 ) -> tuple[list[ThreadEntry], bool]:
     """Return the first events of a conversation with each below its cause, and whether there are more."""
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     ids, now = (
-        ConversationIds(session, administrator, correlation_id).first(limit + 1),
+        ConversationIds(session, admin, correlation_id).first(limit + 1),
         database_now(session),
     )
     events = [
@@ -206,8 +206,8 @@ def load_thread(
 class ConversationIds:
     """The ids of a conversation's events. The event that a conversation is named after has no row."""
 
-    def __init__(self, session: Session, administrator: Administrator, correlation_id: str) -> None:
-        self._connection, tenant_id = session.connection(), administrator.tenant_id
+    def __init__(self, session: Session, admin: AdminCaller, correlation_id: str) -> None:
+        self._connection, tenant_id = session.connection(), admin.tenant_id
         self._indexed = select(_EVENT_ID).where(
             EventCorrelation.tenant_id == tenant_id,
             EventCorrelation.correlation_hash == hash_key(correlation_id),

@@ -16,7 +16,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
@@ -90,12 +90,10 @@ class EventDetail(EventSummary):
     timeline: list[dict[str, Any]]
 
 
-def inspect_event(
-    session: Session, administrator: Administrator, event_id: bytes | None
-) -> EventDetail:
+def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventDetail:
     """Return the metadata of one of the tenant's events, or raise NotFound."""
-    administrator.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
+    admin.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, admin.tenant_id, event_id)
     row = found.row
     failure = failures.load_last_failure(session, found.event_id)
     summary = summarize_event(found, database_now(session))
@@ -105,7 +103,7 @@ def inspect_event(
     copy_id, envelope = getattr(row, "republished_as", None), orjson.loads(row.envelope)
     entries = timeline.load_timeline(session, found.event_id)
     referring = [entry for entry in entries if "reference" in entry]
-    if referring and load_redacted_paths(session, administrator):
+    if referring and load_redacted_paths(session, admin):
         for entry in referring:
             entry["reference"] = "[redacted]"
     outcome = select(failures.OVERALL_OUTCOME).where(EventFailure.event_id == found.event_id)
@@ -159,9 +157,7 @@ class EventContent:
     trace: str | None = None
 
 
-def read_content(
-    session: Session, administrator: Administrator, event_id: bytes | None
-) -> EventContent:
+def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventContent:
     """Return the content that the administrator may see, and audit the read if there is any.
 
     Redaction rules describe payloads, so any rule withholds the result, progress and stack trace.
@@ -169,12 +165,12 @@ def read_content(
     Raises:
         NotFound: The tenant has no such event.
     """
-    administrator.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
-    content = load_content(session, found, load_redacted_paths(session, administrator))
+    admin.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    content = load_content(session, found, load_redacted_paths(session, admin))
     trace = _load_trace(session, found)
     stored = (trace, *(getattr(found.row, name, None) for name in ("result", "progress")))
-    _audit_read(session, administrator, found, content.payload or next(filter(None, stored), None))
+    _audit_read(session, admin, found, content.payload or next(filter(None, stored), None))
     return content if content.rules else replace(content, trace=trace)
 
 
@@ -189,52 +185,44 @@ def load_content(
     return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
 
 
-def read_payload(
-    session: Session, administrator: Administrator, event_id: bytes | None
-) -> bytes | None:
+def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -> bytes | None:
     """Return the unredacted payload and audit the read, or return None if it was dropped.
 
     Raises:
         NotFound: The tenant has no such event.
         PermissionDenied: Redaction rules apply to the administrator.
     """
-    administrator.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
-    if load_redacted_paths(session, administrator):
-        administrator.require(Permission.PAYLOADS_UNREDACTED)
+    admin.require(Permission.EVENTS_READ)
+    found = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    if load_redacted_paths(session, admin):
+        admin.require(Permission.PAYLOADS_UNREDACTED)
     payload = _load_payload(session, found)
-    _audit_read(session, administrator, found, payload)
+    _audit_read(session, admin, found, payload)
     return payload
 
 
-def load_result(
-    session: Session, administrator: Administrator, event_id: bytes | None
-) -> bytes | None:
+def load_result(session: Session, admin: AdminCaller, event_id: bytes | None) -> bytes | None:
     """Return an event's result without redaction. The caller checks the rules and audits the read."""
-    found = rows.find_tenant_event(session, administrator.tenant_id, event_id, without=("payload",))
+    found = rows.find_tenant_event(session, admin.tenant_id, event_id, without=("payload",))
     return getattr(found.row, "result", None)
 
 
-def load_provider_message(
-    session: Session, administrator: Administrator, event_id: bytes
-) -> str | None:
+def load_provider_message(session: Session, admin: AdminCaller, event_id: bytes) -> str | None:
     """Return the line that a failed harness has sent as its trace, unless redaction applies."""
     query = select(EventFailure.trace).filter_by(event_id=event_id)
     text = session.scalar(query) or ""
-    return None if "\n" in text or load_redacted_paths(session, administrator) else text
+    return None if "\n" in text or load_redacted_paths(session, admin) else text
 
 
-def find_pull_request_url(
-    session: Session, administrator: Administrator, event_id: str
-) -> str | None:
+def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -> str | None:
     """Return the URL of the pull request that an inbound webhook's event is about, if any.
 
     Like a title, the URL needs no audited read, and any redaction rule withholds it.
     """
     raw_id = decode_id(Prefix.EVENT, event_id)
-    found = rows.find_tenant_event(session, administrator.tenant_id, raw_id)
+    found = rows.find_tenant_event(session, admin.tenant_id, raw_id)
     is_webhook = orjson.loads(found.row.envelope)["producer"]["kind"] == "source"
-    if is_webhook and not load_redacted_paths(session, administrator):
+    if is_webhook and not load_redacted_paths(session, admin):
         with suppress(orjson.JSONDecodeError):
             match orjson.loads(_load_payload(session, found) or b"null"):
                 case {"pull_request": {"html_url": str(url)}} if _WEB_URL.fullmatch(url):
@@ -267,11 +255,11 @@ def redact_payload(payload: bytes, envelope: bytes, rules: tuple[str, ...]) -> R
 
 
 def _audit_read(
-    session: Session, administrator: Administrator, found: rows.LocatedEvent, content: object
+    session: Session, admin: AdminCaller, found: rows.LocatedEvent, content: object
 ) -> None:
     if content is not None:
         target = encode_id(Prefix.EVENT, found.event_id)
-        administrator.record(session, Action.PAYLOAD_READ, target)
+        admin.record(session, Action.PAYLOAD_READ, target)
 
 
 def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:

@@ -9,7 +9,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, decode_id
 from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id
@@ -35,7 +35,7 @@ class EventLabel:
 
 
 def load_labels(
-    session: Session, admin: Administrator, event_ids: Iterable[str]
+    session: Session, admin: AdminCaller, event_ids: Iterable[str]
 ) -> dict[str, EventLabel]:
     """Return a label for each public id. The caller has already found the events in the tenant."""
     labels = {event_id: EventLabel() for event_id in event_ids}

@@ -9,7 +9,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, decode_id
 from restante.inbox import rows
 from restante.models.accounts import Client
@@ -33,9 +33,7 @@ class AskedQuestion(NamedTuple):
     reply: str | None
 
 
-def list_questions(
-    session: Session, admin: Administrator, event: EventDetail
-) -> list[AskedQuestion]:
+def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> list[AskedQuestion]:
     """Return the latest questions about an event. The caller redacts them or audits the read.
 
     Anyone can name an event as a cause, so only the questions of its own recipient count.

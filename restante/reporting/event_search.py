@@ -15,7 +15,7 @@ from sqlalchemy import Subquery, select, union_all
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.publishing.publication import hash_key
@@ -74,7 +74,7 @@ class EventPage:
 
 def list_tenant_events(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     filters: EventFilter,
     *,
     limit: int,
@@ -85,26 +85,26 @@ def list_tenant_events(
     Raises:
         PageTokenInvalid: The token does not belong to this list.
     """
-    after = decode_position(session, administrator, filters, token)
-    found = find_matches(session, administrator, filters, limit=limit, after=after)
+    after = decode_position(session, admin, filters, token)
+    found = find_matches(session, admin, filters, limit=limit, after=after)
     return EventPage(
         load_events(session, filters, found.keys),
-        encode_position(session, administrator, filters, found.resume_after),
+        encode_position(session, admin, filters, found.resume_after),
         found.resume_after.available_at if found.resume_after and found.reached_limit else None,
     )
 
 
 def find_matches(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     filters: EventFilter,
     *,
     limit: int,
     after: EventKey | None,
 ) -> Matches:
     """Return the keys of up to `limit` matching events that follow `after`."""
-    administrator.require(Permission.EVENTS_READ)
-    tenant_id, table, last = administrator.tenant_id, filters.table, None
+    admin.require(Permission.EVENTS_READ)
+    tenant_id, table, last = admin.tenant_id, filters.table, None
     candidates = _find_candidates(session, tenant_id, filters)
     query = select_in_order(tenant_id, filters, after, by_id=candidates is not None)
     conditions = filters.conditions(database_now(session))
@@ -221,28 +221,28 @@ def _find_candidates(session: Session, tenant_id: bytes, filters: EventFilter) -
 
 
 def encode_position(
-    session: Session, administrator: Administrator, filters: EventFilter, key: EventKey | None
+    session: Session, admin: AdminCaller, filters: EventFilter, key: EventKey | None
 ) -> str | None:
     """Return the token of the page that follows `key`, or None if `key` is None."""
     if key is None:
         return None
-    return pagination.encode(session, _list_key(administrator, filters), list(key))
+    return pagination.encode(session, _list_key(admin, filters), list(key))
 
 
 def decode_position(
-    session: Session, administrator: Administrator, filters: EventFilter, token: str | None
+    session: Session, admin: AdminCaller, filters: EventFilter, token: str | None
 ) -> EventKey | None:
     """Return the position in a page token, or raise PageTokenInvalid."""
-    position = pagination.decode(session, _list_key(administrator, filters), token)
+    position = pagination.decode(session, _list_key(admin, filters), token)
     if position is None:
         return None
     at, event_id, number = position
     return EventKey(datetime.fromisoformat(at), bytes.fromhex(event_id), number)
 
 
-def _list_key(administrator: Administrator, filters: EventFilter) -> tuple[str, ...]:
+def _list_key(admin: AdminCaller, filters: EventFilter) -> tuple[str, ...]:
     # A relative range such as "the last hour" moves between pages.
-    return "events", administrator.tenant_id.hex(), repr(replace(filters, since=None))
+    return "events", admin.tenant_id.hex(), repr(replace(filters, since=None))
 
 
 def load_events(

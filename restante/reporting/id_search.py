@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import select
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -66,7 +66,7 @@ _OWN_IDS = {
     Prefix.SERVICE: Client.principal_id,
     Prefix.CALLBACK: Callback.callback_id,
     Prefix.SOURCE: Source.source_id,
-    Prefix.OPERATOR: Member.operator_id,
+    Prefix.MEMBER: Member.member_id,
     Prefix.ASSIGNMENT: Assignment.assignment_id,
     Prefix.SCHEDULE: Schedule.schedule_id,
     Prefix.JOB: BulkJob.job_id,
@@ -104,28 +104,26 @@ _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
             Callback.tenant_id,
         )
     ],
-    Prefix.SESSION: [_lookup(Prefix.OPERATOR, Member.operator_id, MemberSession.session_id)],
-    Prefix.PASSKEY: [_lookup(Prefix.OPERATOR, Member.operator_id, Passkey.passkey_id)],
+    Prefix.SESSION: [_lookup(Prefix.MEMBER, Member.member_id, MemberSession.session_id)],
+    Prefix.PASSKEY: [_lookup(Prefix.MEMBER, Member.member_id, Passkey.passkey_id)],
     Prefix.TASK: [_TASK],
     Prefix.CONTEXT: [_TASK],  # A context that the server created has the id of its first task.
 }
 
 
-def locate(
-    session: Session, administrator: Administrator, prefix: Prefix, raw_id: bytes
-) -> Location | None:
+def locate(session: Session, admin: AdminCaller, prefix: Prefix, raw_id: bytes) -> Location | None:
     """Return the tenant's resource with this id, or None. Another tenant's id is unknown.
 
     A credential leads to its owner, a session or passkey to its member, and an A2A task to its
     latest event. The caller must check that the administrator may open the resource.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     if prefix is Prefix.EVENT:
         with suppress(NotFound):
-            find_tenant_event(session, administrator.tenant_id, raw_id, without=CONTENT_COLUMNS)
+            find_tenant_event(session, admin.tenant_id, raw_id, without=CONTENT_COLUMNS)
             return Location(prefix, encode_id(prefix, raw_id))
     for lookup in _LOOKUPS.get(prefix, ()):
-        query = lookup.query.where(lookup.key == raw_id, lookup.tenant == administrator.tenant_id)
+        query = lookup.query.where(lookup.key == raw_id, lookup.tenant == admin.tenant_id)
         if (found := session.scalar(query.limit(1))) is not None:
             is_slug = isinstance(found, str)
             return Location(lookup.prefix, found if is_slug else encode_id(lookup.prefix, found))
@@ -133,20 +131,20 @@ def locate(
 
 
 def complete_event_id(
-    session: Session, administrator: Administrator, digits: str, *, limit: int
+    session: Session, admin: AdminCaller, digits: str, *, limit: int
 ) -> list[str]:
     """Return the public ids of up to `limit` events whose id starts with 12 to 32 hex digits.
 
     The first 12 digits are the time in milliseconds, so few events of any tenant share them.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     first, last = (bytes.fromhex(digits.ljust(32, padding)) for padding in "0f")
     found: set[bytes] = set()
     for table in (ScheduledEvent.__table__, InboxEvent.__table__, ArchivedEvent.__table__):
         owner = select(Inbox.tenant_id).where(Inbox.recipient_id == table.c.recipient_id)
         query = select(table.c.event_id).where(
             table.c.event_id.between(first, last),
-            owner.scalar_subquery() == administrator.tenant_id,
+            owner.scalar_subquery() == admin.tenant_id,
         )
         found.update(session.scalars(query.order_by(table.c.event_id).limit(limit)))
     return [encode_id(Prefix.EVENT, event_id) for event_id in sorted(found)[:limit]]

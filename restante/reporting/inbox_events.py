@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.clients import Client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
@@ -93,7 +93,7 @@ class _Range(NamedTuple):
 
 def list_events(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     agent: Client,
     status: Status | None,
     *,
@@ -113,7 +113,7 @@ def list_events(
     Raises:
         PageTokenInvalid: The token does not belong to this list.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     list_key = ("inbox", agent.public_id, status or "", str(newest_first))
     after = pagination.decode(session, list_key, token)
     statuses = set(Status) - FINAL_STATUSES if status is None else {status}
@@ -141,7 +141,7 @@ def _get_position(row: Any) -> Any:
 
 def list_leases(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     agent: Client,
     *,
     limit: int,
@@ -153,7 +153,7 @@ def list_leases(
     `consumer` selects the leases of one consumer, and "" those of unnamed consumers.
     `generations` selects claims by event id and claim generation.
     """
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     now = database_now(session)
     query = indexes.select_events(
         LeaseEntry.__table__,

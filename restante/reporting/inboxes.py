@@ -37,7 +37,7 @@ from restante.accounts.clients import (
     read_client,
 )
 from restante.accounts.grants import has_grant, load_grants_by_principal
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_in_states
@@ -119,10 +119,10 @@ class InboxOverview:
         )
 
 
-def read_inbox(session: Session, administrator: Administrator, public_id: str) -> InboxOverview:
+def read_inbox(session: Session, admin: AdminCaller, public_id: str) -> InboxOverview:
     """Return the overview of one agent's inbox, or raise NotFound."""
-    administrator.require(Permission.EVENTS_READ)
-    agent = read_client(session, administrator, PrincipalKind.AGENT, public_id)
+    admin.require(Permission.EVENTS_READ)
+    agent = read_client(session, admin, PrincipalKind.AGENT, public_id)
     return load_inbox_overview(session, agent, database_now(session))
 
 
@@ -284,7 +284,7 @@ class InboxSort(StrEnum):
 
 def list_inboxes(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     *,
     limit: int,
     token: str | None = None,
@@ -303,8 +303,8 @@ def list_inboxes(
     Raises:
         PageTokenInvalid: The token does not belong to this list.
     """
-    administrator.require(Permission.EVENTS_READ)
-    tenant_id, now = administrator.tenant_id, database_now(session)
+    admin.require(Permission.EVENTS_READ)
+    tenant_id, now = admin.tenant_id, database_now(session)
     if project and project not in load_projects(session, tenant_id):
         return pagination.Page([])
     listed = (category or "", name_part, project, sort_by, str(reverse))
@@ -362,9 +362,9 @@ class OpenStream:
     node_seen_at: datetime
 
 
-def list_streams(session: Session, administrator: Administrator, agent: Client) -> list[OpenStream]:
+def list_streams(session: Session, admin: AdminCaller, agent: Client) -> list[OpenStream]:
     """Return the open streams of one of the tenant's agents, oldest first."""
-    administrator.require(Permission.EVENTS_READ)
+    admin.require(Permission.EVENTS_READ)
     streams = _select_streams(agent.id, database_now(session) - NODE_TIMEOUT)
     rows = session.execute(
         streams.order_by(models.notifications.OpenStream.opened_at).limit(MAX_STREAMS)

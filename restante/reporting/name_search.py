@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import ColumnElement, func, or_, select
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client
@@ -50,14 +50,14 @@ _COLUMNS = {
     Prefix.SCHEDULE: _NameColumns(
         Permission.SCHEDULES_READ, Schedule.schedule_id, (Schedule.name,)
     ),
-    Prefix.OPERATOR: _NameColumns(
-        Permission.OPERATORS_READ, Member.operator_id, (Member.email, Member.name)
+    Prefix.MEMBER: _NameColumns(
+        Permission.MEMBERS_READ, Member.member_id, (Member.email, Member.name)
     ),
 }
 
 
 def find_by_name(
-    session: Session, administrator: Administrator, prefix: Prefix, text: str, *, limit: int
+    session: Session, admin: AdminCaller, prefix: Prefix, text: str, *, limit: int
 ) -> list[NamedResource]:
     """Return up to `limit` resources of one kind whose name contains `text`, closest first.
 
@@ -65,16 +65,16 @@ def find_by_name(
         PermissionDenied: The administrator may not read this kind of resource.
     """
     if prefix is Prefix.PROJECT:
-        administrator.require(Permission.AGENTS_READ)
-        slugs = rank_matches(text, load_projects(session, administrator.tenant_id))
+        admin.require(Permission.AGENTS_READ)
+        slugs = rank_matches(text, load_projects(session, admin.tenant_id))
         return [NamedResource(slug, slug) for slug in slugs[:limit]]
     columns = _COLUMNS[prefix]
-    administrator.require(columns.permission)
+    admin.require(columns.permission)
     name = columns.names[0]
     rows = session.execute(
         select(columns.id, name)
         .where(
-            name.table.c.tenant_id == administrator.tenant_id,
+            name.table.c.tenant_id == admin.tenant_id,
             or_(*(contains_text(column, text) for column in columns.names)),
             *columns.conditions,
         )
@@ -84,10 +84,8 @@ def find_by_name(
     return [NamedResource(encode_id(prefix, raw_id), found) for raw_id, found in rows]
 
 
-def list_agent_names(session: Session, administrator: Administrator, *, limit: int) -> list[str]:
+def list_agent_names(session: Session, admin: AdminCaller, *, limit: int) -> list[str]:
     """Return the names of the tenant's first `limit` agents in alphabetical order."""
-    administrator.require(Permission.AGENTS_READ)
-    query = select(Client.name).filter_by(
-        tenant_id=administrator.tenant_id, kind=PrincipalKind.AGENT.value
-    )
+    admin.require(Permission.AGENTS_READ)
+    query = select(Client.name).filter_by(tenant_id=admin.tenant_id, kind=PrincipalKind.AGENT.value)
     return list(session.scalars(query.order_by(Client.name).limit(limit)))

@@ -47,7 +47,7 @@ def _fold(text: str) -> str:
 
 
 class PayloadQuery:
-    """What an operator typed into the payload search.
+    """What a member typed into the payload search.
 
     A payload matches if it contains the text. If the text has the form `path = value`, a payload
     also matches if it has that value there. The path is `lines[0].sku`, `$.lines[*].sku` or

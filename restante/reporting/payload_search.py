@@ -14,7 +14,7 @@ from functools import partial
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
@@ -46,7 +46,7 @@ class PayloadResults:
         payloads: The redacted payloads of the page's events, by event id.
         searched: The number of events that were examined.
         without_payload: How many of them no longer have a payload.
-        is_redacted: Redaction rules apply to the operator.
+        is_redacted: Redaction rules apply to the member.
     """
 
     page: event_search.EventPage
@@ -58,7 +58,7 @@ class PayloadResults:
 
 def read_payloads(
     database: Database,
-    administrator: Administrator,
+    admin: AdminCaller,
     filters: EventFilter,
     page: event_search.EventPage,
     *,
@@ -68,18 +68,18 @@ def read_payloads(
 
     `page` must come from `list_tenant_events` for the same administrator and filter.
     """
-    administrator.require(Permission.EVENTS_READ)
-    loaded = _iter_payloads(database, administrator, filters, [event.key for event in page.events])
+    admin.require(Permission.EVENTS_READ)
+    loaded = _iter_payloads(database, admin, filters, [event.key for event in page.events])
     payloads = {
         key.event_id: payload.read(max_bytes)[:max_bytes] for key, payload in loaded if payload
     }
-    database.run(lambda session: _audit_reads(session, administrator, payloads))
+    database.run(lambda session: _audit_reads(session, admin, payloads))
     return payloads
 
 
 def search_payloads(
     database: Database,
-    administrator: Administrator,
+    admin: AdminCaller,
     filters: EventFilter,
     query: PayloadQuery,
     *,
@@ -95,18 +95,18 @@ def search_payloads(
         PageTokenInvalid: The token does not belong to this filter.
     """
     after = database.run(
-        lambda session: event_search.decode_position(session, administrator, filters, token)
+        lambda session: event_search.decode_position(session, admin, filters, token)
     )
     found = database.run(
         lambda session: event_search.find_matches(
-            session, administrator, filters, limit=MAX_EVENTS, after=after
+            session, admin, filters, limit=MAX_EVENTS, after=after
         )
     )
     keys: list[EventKey] = []
     payloads: dict[bytes, bytes] = {}
     searched = without_payload = 0
     resume_after = found.resume_after
-    for key, payload in _iter_payloads(database, administrator, filters, found.keys):
+    for key, payload in _iter_payloads(database, admin, filters, found.keys):
         searched += 1
         if payload is None:
             without_payload += 1
@@ -120,31 +120,31 @@ def search_payloads(
     def audit_and_list(session: Session) -> PayloadResults:
         target = filters.recipient_id and encode_id(Prefix.AGENT, filters.recipient_id)
         reason = f"Events searched: {searched:,}. Matches: {len(keys)}."
-        administrator.record(session, Action.PAYLOAD_SEARCH, target or None, reason=reason)
-        _audit_reads(session, administrator, payloads)
+        admin.record(session, Action.PAYLOAD_SEARCH, target or None, reason=reason)
+        _audit_reads(session, admin, payloads)
         page = event_search.EventPage(
             event_search.load_events(session, filters, keys),
-            event_search.encode_position(session, administrator, filters, resume_after),
+            event_search.encode_position(session, admin, filters, resume_after),
             None if resume_after is None else resume_after.available_at,
         )
-        is_redacted = bool(load_redacted_paths(session, administrator))
+        is_redacted = bool(load_redacted_paths(session, admin))
         return PayloadResults(page, payloads, searched, without_payload, is_redacted)
 
     return database.run(audit_and_list)
 
 
 def _iter_payloads(
-    database: Database, administrator: Administrator, filters: EventFilter, keys: Sequence[EventKey]
+    database: Database, admin: AdminCaller, filters: EventFilter, keys: Sequence[EventKey]
 ) -> Iterator[tuple[EventKey, RedactedJson | None]]:
     """Yield each key with its payload, or with None if the event no longer has one."""
     while keys:
-        batch = database.run(partial(_load_batch, administrator, filters, keys[:BATCH_SIZE]))
+        batch = database.run(partial(_load_batch, admin, filters, keys[:BATCH_SIZE]))
         yield from batch
         keys = keys[len(batch) :]
 
 
 def _load_batch(
-    administrator: Administrator, filters: EventFilter, keys: Sequence[EventKey], session: Session
+    admin: AdminCaller, filters: EventFilter, keys: Sequence[EventKey], session: Session
 ) -> list[tuple[EventKey, RedactedJson | None]]:
     """Return the leading keys whose payloads fit into one page, with those payloads."""
     if filters.status is Status.SCHEDULED:
@@ -160,7 +160,7 @@ def _load_batch(
         )
         stored = func.coalesce(EventContent.payload, kept.scalar_subquery()).label("payload")
         contents = join_content(select_by_event_id(table.c.event_id, EventContent.envelope, stored))
-    rules = load_redacted_paths(session, administrator)
+    rules = load_redacted_paths(session, admin)
     rows = session.execute(sizes.where(table.c.event_id.in_([key.event_id for key in keys])))
     size_by_id = {row.event_id: row.payload_bytes for row in rows}
     keys = fit_page(keys, lambda key: size_by_id.get(key.event_id, 0))
@@ -173,9 +173,7 @@ def _load_batch(
     return [(key, payloads.get(key.event_id)) for key in keys]
 
 
-def _audit_reads(
-    session: Session, administrator: Administrator, payloads: dict[bytes, bytes]
-) -> None:
+def _audit_reads(session: Session, admin: AdminCaller, payloads: dict[bytes, bytes]) -> None:
     for event_id in payloads:
         target = encode_id(Prefix.EVENT, event_id)
-        administrator.record(session, Action.PAYLOAD_READ, target)
+        admin.record(session, Action.PAYLOAD_READ, target)

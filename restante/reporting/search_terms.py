@@ -9,7 +9,7 @@ import orjson
 from sqlalchemy import String, cast, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import join_content
 from restante.lifecycle import Status
@@ -35,12 +35,10 @@ class EventValues(NamedTuple):
     scanned_to: EventKey | None
 
 
-def list_recent_terms(
-    session: Session, administrator: Administrator, *, limit: int
-) -> dict[str, list[str]]:
+def list_recent_terms(session: Session, admin: AdminCaller, *, limit: int) -> dict[str, list[str]]:
     """Return up to `limit` values of `type` and of `sender` from the newest events, sorted."""
-    administrator.require(Permission.EVENTS_READ)
-    events = select_in_order(administrator.tenant_id, EventFilter()).limit(SUGGESTION_SCAN_LIMIT)
+    admin.require(Permission.EVENTS_READ)
+    events = select_in_order(admin.tenant_id, EventFilter()).limit(SUGGESTION_SCAN_LIMIT)
     newest = events.with_only_columns(InboxEvent.type, InboxEvent.sender).subquery()
     rows = session.execute(select(newest).distinct()).mappings().all()
     return {name: sorted({row[name] for row in rows})[:limit] for name in ("type", "sender")}
@@ -57,7 +55,7 @@ def rank_matches(text: str, values: Iterable[str]) -> list[str]:
 
 def find_event_values(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     text: str,
     *,
     limit: int,
@@ -68,8 +66,8 @@ def find_event_values(
     It searches one step of events that follow `after`, and the scheduled events that are due next.
     A complete correlation ID is found however old its events are.
     """
-    administrator.require(Permission.EVENTS_READ)
-    tenant_id, later = administrator.tenant_id, EventFilter(status=Status.SCHEDULED)
+    admin.require(Permission.EVENTS_READ)
+    tenant_id, later = admin.tenant_id, EventFilter(status=Status.SCHEDULED)
     newest = select_in_order(tenant_id, EventFilter(), after)
     newest, scanned_to = limit_to_step(session, newest, EventFilter())
     scheduled, _ = limit_to_step(session, select_in_order(tenant_id, later), later)

@@ -12,7 +12,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.coordination.assignments import AssignmentState
 from restante.inbox.failures import LEASE_EXPIRED
 from restante.inbox.outages import LONG_OUTAGE
@@ -38,8 +38,8 @@ PRESENCE_LAG = timedelta(minutes=1)
 class Urgency:
     """Judges the problems of one tenant. Each `is_…_due` method returns whether to notify now."""
 
-    def __init__(self, session: Session, administrator: Administrator) -> None:
-        self._session, self._tenant_id = session, administrator.tenant_id
+    def __init__(self, session: Session, admin: AdminCaller) -> None:
+        self._session, self._tenant_id = session, admin.tenant_id
         self._now = database_now(session)
         self._awake: dict[bytes, tuple[datetime, datetime]] = {}
 

@@ -21,7 +21,7 @@ from restante import models
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
-from restante.accounts.operators import Administrator, get_operator
+from restante.accounts.members import AdminCaller, get_member
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
@@ -29,7 +29,7 @@ from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.inbox.publishing.library import producer_of
-from restante.inbox.publishing.operators import build_producer
+from restante.inbox.publishing.members import build_producer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
 from restante.models.accounts import Project
@@ -44,7 +44,7 @@ from restante.storage.loading import RowLoader, change_rows, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.transaction import retry_on_duplicate
 
-Caller = Principal | Administrator
+Caller = Principal | AdminCaller
 
 _NOT_VISIBLE = (
     "You have no schedule with this ID. Only its creator can see a schedule, with a token for the "
@@ -58,7 +58,7 @@ class Schedule:
 
     Attributes:
         project: The project's slug.
-        created_by: The public id of the agent, service or operator that sends the events.
+        created_by: The public id of the agent, service or member that sends the events.
         next_at: The earliest occurrence that is not published yet, or None while paused.
         due_at: When the server next tries to publish that occurrence.
         paused_reason: Why the schedule paused itself. It is None if a caller paused it.
@@ -138,7 +138,7 @@ def create_schedule(
             schedule_id=public_id,
         )
     caps.SCHEDULES.reserve(session, creator.tenant_id, models.schedules.Schedule.__table__)
-    if creator.kind is not PrincipalKind.OPERATOR:
+    if creator.kind is not PrincipalKind.MEMBER:
         _lock_active_creator(session, creator)
     schedule_id = new_id()
     row = {
@@ -166,11 +166,11 @@ def load_creator(session: Session, public_id: str) -> Principal:
     """Return the sender of a schedule's events.
 
     Raises:
-        NotFound: The creator is disabled or removed, or is an operator whose role is too low.
+        NotFound: The creator is disabled or removed, or is a member whose role is too low.
     """
-    if (operator_id := decode_id(Prefix.OPERATOR, public_id)) is None:
+    if (member_id := decode_id(Prefix.MEMBER, public_id)) is None:
         return producer_of(session, public_id)
-    member = get_operator(session, operator_id)
+    member = get_member(session, member_id)
     is_allowed = role_allows(member.role, Permission.SCHEDULES_MANAGE)
     if member.tenant_id is None or member.is_locked_out or not is_allowed:
         raise NotFound
@@ -333,14 +333,14 @@ def record_change(
 
 
 def read_schedule_payload(
-    session: Session, administrator: Administrator, schedule_id: bytes | None
+    session: Session, admin: AdminCaller, schedule_id: bytes | None
 ) -> RedactedJson:
     """Return the redacted payload, and audit the read. Raises NotFound."""
-    administrator.require(Permission.EVENTS_READ)
-    found = get_schedule(session, administrator, schedule_id)
-    rules = load_redacted_paths(session, administrator)
+    admin.require(Permission.EVENTS_READ)
+    found = get_schedule(session, admin, schedule_id)
+    rules = load_redacted_paths(session, admin)
     payload = RedactedJson(load_publication(session, found).payload, rules)
-    administrator.record(session, Action.PAYLOAD_READ, found.public_id)
+    admin.record(session, Action.PAYLOAD_READ, found.public_id)
     return payload
 
 
@@ -354,7 +354,7 @@ def _lock_active_creator(session: Session, creator: Principal) -> None:
 def _get_for_change(
     session: Session, caller: Caller, schedule_id: bytes | None, *, allow_lost_grant: bool = False
 ) -> Schedule:
-    if isinstance(caller, Administrator):
+    if isinstance(caller, AdminCaller):
         caller.require(Permission.SCHEDULES_MANAGE)
     found = get_schedule(session, caller, schedule_id)
     if isinstance(caller, Principal) and (
@@ -382,7 +382,7 @@ def _select_schedules(session: Session, caller: Caller) -> AnySelect:
     query = _SCHEDULES.select().join(
         Project, Project.project_id == models.schedules.Schedule.project_id
     )
-    if isinstance(caller, Administrator):
+    if isinstance(caller, AdminCaller):
         caller.require(Permission.SCHEDULES_READ)
         return query.where(models.schedules.Schedule.tenant_id == caller.tenant_id)
     own = query.where(models.schedules.Schedule.created_by == caller.public_id)

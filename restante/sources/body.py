@@ -105,7 +105,7 @@ class DeliveryBody:
         return self._payload is None and self.size > START_BYTES
 
     def explain_truncation(self) -> str:
-        """Return a note for the operator if the body cannot be a payload, or else empty text."""
+        """Return a note for the member if the body cannot be a payload, or else empty text."""
         if self._payload is not None:
             return ""
         return f" (truncated: {self.size:,} bytes exceed RESTANTE_PAYLOAD_LIMIT_BYTES)"

@@ -15,7 +15,7 @@ from enum import StrEnum
 from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.models.sources import Source, SourceCount
 from restante.permissions.roles import Permission
@@ -115,10 +115,10 @@ class RefusingSource:
 
 
 def list_refusing_sources(
-    session: Session, administrator: Administrator, *, limit: int
+    session: Session, admin: AdminCaller, *, limit: int
 ) -> list[RefusingSource]:
     """Return up to `limit` sources with a refusal in `REFUSAL_WINDOW`, latest refusal first."""
-    administrator.require(Permission.SOURCES_READ)
+    admin.require(Permission.SOURCES_READ)
     refused_at = (
         select(func.max(SourceCount.last_at))
         .where(
@@ -130,7 +130,7 @@ def list_refusing_sources(
     rows = session.execute(
         select(Source.source_id, Source.name, refused_at.label("refused_at"))
         .where(
-            Source.tenant_id == administrator.tenant_id,
+            Source.tenant_id == admin.tenant_id,
             refused_at > database_now(session) - REFUSAL_WINDOW,
         )
         .order_by(refused_at.desc(), Source.name)

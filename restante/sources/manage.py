@@ -1,6 +1,6 @@
 """Create, read, change and delete sources. Every change is audited.
 
-A source belongs to its tenant. It keeps working if the service or operator that created it is
+A source belongs to its tenant. It keeps working if the service or member that created it is
 disabled or removed.
 """
 
@@ -17,8 +17,8 @@ from sqlalchemy.orm import Session
 
 from restante import errors, models
 from restante.accounts import caps
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import check_name
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
@@ -148,7 +148,7 @@ class SourceDetails(Source):
 
 def create_source(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     secrets: source_secrets.SourceSecrets,
     *,
     name: str,
@@ -195,7 +195,7 @@ def create_source(
 
 def update_source(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     secrets: source_secrets.SourceSecrets,
     public_id: str,
     *,
@@ -246,7 +246,7 @@ def update_source(
     return get_source(session, admin, public_id)
 
 
-def delete_source(session: Session, admin: Administrator, public_id: str) -> None:
+def delete_source(session: Session, admin: AdminCaller, public_id: str) -> None:
     """Delete a source with its secrets and counts, or raise NotFound. Its events are kept."""
     admin.require(Permission.SOURCES_WRITE)
     current = _find_source(session, admin, public_id, locked=True)
@@ -259,14 +259,14 @@ def delete_source(session: Session, admin: Administrator, public_id: str) -> Non
 
 
 def get_source(
-    session: Session, admin: Administrator, public_id: str, *, locked: bool = False
+    session: Session, admin: AdminCaller, public_id: str, *, locked: bool = False
 ) -> SourceDetails:
     """Return one of the tenant's sources, or raise NotFound. `locked` locks it for an update."""
     admin.require(Permission.SOURCES_READ)
     return _load_details(session, [_find_source(session, admin, public_id, locked=locked)])[0]
 
 
-def find_source_by_name(session: Session, admin: Administrator, name: str) -> SourceDetails | None:
+def find_source_by_name(session: Session, admin: AdminCaller, name: str) -> SourceDetails | None:
     """Return the tenant's source with this name, or None."""
     admin.require(Permission.SOURCES_READ)
     query = _SELECT.where(
@@ -278,7 +278,7 @@ def find_source_by_name(session: Session, admin: Administrator, name: str) -> So
 
 
 def list_sources(
-    session: Session, admin: Administrator, *, limit: int, token: str | None = None
+    session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
 ) -> Page[SourceDetails]:
     """Return a page of the tenant's sources, sorted by name."""
     admin.require(Permission.SOURCES_READ)
@@ -307,14 +307,14 @@ def describe_refused_recipients(error: errors.RecipientRefused) -> str:
     )
 
 
-def _require_write_and_publish(admin: Administrator) -> None:
+def _require_write_and_publish(admin: AdminCaller) -> None:
     """Require the publish scope too, because a caller that knows a source's secret can publish."""
     admin.require(Permission.SOURCES_WRITE)
     if admin.role is None and TenantScope.EVENTS_PUBLISH not in admin.scopes:
         raise errors.InsufficientScope(TenantScope.EVENTS_PUBLISH)
 
 
-def _find_source(session: Session, admin: Administrator, public_id: str, *, locked: bool) -> Source:
+def _find_source(session: Session, admin: AdminCaller, public_id: str, *, locked: bool) -> Source:
     source_id = decode_id(Prefix.SOURCE, public_id)
     is_source = (
         models.sources.Source.source_id == source_id,

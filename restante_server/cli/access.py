@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, lookup_client, set_status
 from restante.accounts.grants import check_grants, get_grants, replace_grants
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import revoke_old_secrets, rotate_secret
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
@@ -70,7 +70,7 @@ def _withdraw(current: set[Scope], named: Sequence[Scope]) -> set[Scope]:
     return remaining
 
 
-def _check_scopes(session: Session, admin: Administrator, scopes: Sequence[str]) -> list[Scope]:
+def _check_scopes(session: Session, admin: AdminCaller, scopes: Sequence[str]) -> list[Scope]:
     """Parse the scopes that the user typed. Raise ValidationFailed with a complete sentence."""
     slugs = load_projects(session, admin.tenant_id)
     try:
@@ -91,9 +91,7 @@ def _change_grants(
     *,
     reason: str | None,
 ) -> None:
-    def work(
-        session: Session, admin: Administrator
-    ) -> tuple[Client, set[str], list[str], list[str]]:
+    def work(session: Session, admin: AdminCaller) -> tuple[Client, set[str], list[str], list[str]]:
         client = _lock_client(session, admin, PrincipalKind.AGENT, agent)
         named = _check_scopes(session, admin, scopes)
         before = set(get_grants(session, client.id))
@@ -220,13 +218,13 @@ def _run_on_client(
     tenant: str,
     kind: PrincipalKind,
     reference: str,
-    change: Callable[Concatenate[Session, Administrator, PrincipalKind, str, P], T],
+    change: Callable[Concatenate[Session, AdminCaller, PrincipalKind, str, P], T],
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> tuple[Client, T]:
     """Lock a client and change it. Return the client as it was before, and the result."""
 
-    def work(session: Session, admin: Administrator) -> tuple[Client, T]:
+    def work(session: Session, admin: AdminCaller) -> tuple[Client, T]:
         client = _lock_client(session, admin, kind, reference)
         return client, change(session, admin, kind, client.public_id, *args, **kwargs)
 
@@ -234,7 +232,7 @@ def _run_on_client(
 
 
 def _lock_client(
-    session: Session, admin: Administrator, kind: PrincipalKind, reference: str
+    session: Session, admin: AdminCaller, kind: PrincipalKind, reference: str
 ) -> Client:
     client = lookup_client(session, admin.tenant_id, kind, reference, locked=True)
     if client is None:

@@ -1,4 +1,4 @@
-"""The `list` commands for tenants, projects, agents, services and operators, and related commands."""
+"""The `list` commands for tenants, projects, agents, services and members, and related commands."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, list_clients, lookup_client
 from restante.accounts.grants import get_grants
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import resolve_agent_id
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import OnQuarantine, ProjectSettings, change_project, list_projects
 from restante.accounts.tenants import TenantSummary, load_tenant_page
 from restante.auth.login.members import Member, list_members, list_platform_admins
@@ -119,7 +119,7 @@ def update_project(
             "Pass a setting to change, such as --keep-payload-seconds or --max-attempts."
         )
 
-    def work(session: Session, admin: Administrator) -> ProjectSettings:
+    def work(session: Session, admin: AdminCaller) -> ProjectSettings:
         try:
             return change_project(session, admin, slug, changes)
         except NotFound:
@@ -148,7 +148,7 @@ def show_agent(tenant: str, agent: str) -> None:
     AGENT is the agent's name or ID. Secrets are never shown.
     """
 
-    def work(session: Session, admin: Administrator) -> dict[str, Any]:
+    def work(session: Session, admin: AdminCaller) -> dict[str, Any]:
         found = find_agent(session, admin, agent)
         return {
             **_serialize_agent(found),
@@ -198,7 +198,7 @@ def update_agent(tenant: str, agent: str, **options: Any) -> None:
             "Pass --a2a, --no-a2a, --capability, --description, --answered-by or --no-answered-by."
         )
 
-    def work(session: Session, admin: Administrator) -> tuple[Client, list[str]]:
+    def work(session: Session, admin: AdminCaller) -> tuple[Client, list[str]]:
         # An argument that is not valid UTF-8 contains surrogates, which no database accepts.
         address = agent.encode(errors="backslashreplace").decode()
         agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
@@ -243,17 +243,17 @@ def list_services(tenant: str, status: str | None, **paging: Any) -> None:
 @click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
 @click.option("--platform", is_flag=True, help="List the platform admins, who have no tenant.")
 @pagination_options
-def list_operators(tenant: str | None, *, platform: bool, **paging: Any) -> None:
+def list_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     """List a tenant's members or the platform admins."""
     if platform:
         page = run(list_platform_admins, **paging)
     else:
         page = run_as_admin(select_tenant(tenant), list_members, **paging)
-    columns = ("operator_id", "email", "role", "status", "signed_in_at")
-    print_page("operators", page.map(_serialize_operator), columns, "members")
+    columns = ("member_id", "email", "role", "status", "signed_in_at")
+    print_page("members", page.map(_serialize_member), columns, "members")
 
 
-def find_agent(session: Session, admin: Administrator, reference: str) -> Client:
+def find_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
     """Return the tenant's agent with this name or ID, or raise NotFound."""
     found = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, reference)
     if found is None:
@@ -284,10 +284,10 @@ def _serialize_client(client: Client) -> dict[str, Any]:
     return {f"{client.kind}_id": client.public_id, **serialize_fields(client, *names)}
 
 
-def _serialize_operator(member: Member) -> dict[str, Any]:
+def _serialize_member(member: Member) -> dict[str, Any]:
     return {
-        "operator_id": member.public_id,
-        **serialize_fields(member.operator, "email", "role", "status"),
+        "member_id": member.public_id,
+        **serialize_fields(member.member, "email", "role", "status"),
         **serialize_fields(member, "created_at", "signed_in_at", "sessions"),
     }
 

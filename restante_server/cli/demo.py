@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.operators import find_operator, invite_operator
+from restante.accounts.members import create_member, get_member_by_email
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, lookup_tenant
@@ -27,7 +27,7 @@ from restante.permissions.scopes import TenantScope
 from restante.storage.transaction import Database
 
 AGENT = "demo-agent"
-OPERATOR = "operator@localhost"
+MEMBER = "operator@localhost"
 BACKOFF = {"base_seconds": 1.0, "max_seconds": 5.0}
 """Short retry delays, so that a failing event reaches quarantine while the user watches."""
 FIRST_EVENT = b'{"text": "This event arrived while you were offline."}'
@@ -64,15 +64,15 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
 
 
 def create_demo_link(database: Database, url: str) -> str:
-    """Return a new one-time sign-in link for the demo operator, who is created if necessary."""
+    """Return a new one-time sign-in link for the demo member, who is created if necessary."""
 
     def work(session: Session) -> str:
         tenant_id = find_tenant(session, TENANT).id
         try:
-            operator = find_operator(session, OPERATOR, tenant_id)
+            member = get_member_by_email(session, MEMBER, tenant_id)
         except NotFound:
-            operator = invite_operator(session, tenant_id, email=OPERATOR, role=Role.TENANT_ADMIN)
-        return create_link(session, operator, LinkPurpose.SIGN_IN)
+            member = create_member(session, tenant_id, email=MEMBER, role=Role.TENANT_ADMIN)
+        return create_link(session, member, LinkPurpose.SIGN_IN)
 
     return f"{url}/sign-in/{database.run(work)}"
 
@@ -152,7 +152,7 @@ Restante is running at {url}
 
     {link}
 
-  Get a new link:  {command} operator link --email {OPERATOR}
+  Get a new link:  {command} member link --email {MEMBER}
   Documentation:   {url}/docs
 """
 

@@ -111,7 +111,7 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
 
 
 def check_passkeys(settings: Settings) -> Iterator[Finding]:
-    """Report that operators can sign in only with one-time links."""
+    """Report that members can sign in only with one-time links."""
     if url := find_public_url(settings):
         settings = settings.model_copy(update={"public_url": url})
     if settings.passkey_obstacle == "ip_address":
@@ -119,7 +119,7 @@ def check_passkeys(settings: Settings) -> Iterator[Finding]:
             Severity.NOTE if settings.localhost_url else Severity.WARNING,
             "passkeys",
             "Passkeys are unavailable, because RESTANTE_PUBLIC_URL has an IP address. Members "
-            "need a link from `restante operator link` for every sign-in. Set RESTANTE_PUBLIC_URL "
+            "need a link from `restante member link` for every sign-in. Set RESTANTE_PUBLIC_URL "
             f"to {settings.localhost_url or 'an https URL with a host name'}.",
         )
 
@@ -392,7 +392,7 @@ def _load_limit_and_grants(session: Session) -> tuple[ConnectionLimit, list[str]
 def check_identity_provider(settings: Settings, database: Database) -> Iterator[Finding]:
     """Check the identity provider, and that the tenants in the group mapping exist.
 
-    These findings are only warnings, because operators can still sign in with links.
+    These findings are only warnings, because members can still sign in with links.
     """
     if (oidc_config := settings.oidc) is None:
         return

@@ -10,7 +10,7 @@ import click
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.bulk import jobs
 from restante.bulk.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.bulk.waiting_events import WaitingFilter, check_names
@@ -22,7 +22,7 @@ from restante_server.cli.accounts import find_agent
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
-from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
+from restante_server.cli.transactions import get_admin_caller, open_database, run_as_admin
 
 erasure_reason_option = base.reason_option(
     "An explanation for the audit log, which is never erased.",
@@ -49,7 +49,7 @@ def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
     """
     base.confirm_in_terminal(f"Permanently erase the event {event_id!r}?", yes=yes)
 
-    def work(session: Session, admin: Administrator) -> events.ErasedEvent:
+    def work(session: Session, admin: AdminCaller) -> events.ErasedEvent:
         try:
             return events.erase_event(session, admin, decode_id(Prefix.EVENT, event_id), reason)
         except NotFound:
@@ -76,7 +76,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
     """
     base.confirm_in_terminal(f"Permanently erase the data of the agent {agent!r}?", yes=yes)
     with open_database() as database, Progress("Erasing", unit="events") as progress:
-        admin = database.run(lambda session: get_administrator(session, tenant))
+        admin = database.run(lambda session: get_admin_caller(session, tenant))
 
         def start(session: Session) -> bytes:
             found = find_agent(session, admin, agent)
@@ -126,7 +126,7 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
     chosen = WaitingFilter(**filters)
     request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
     with open_database() as database, Progress("Selecting events") as progress:
-        admin = database.run(lambda session: get_administrator(session, tenant))
+        admin = database.run(lambda session: get_admin_caller(session, tenant))
         database.run(lambda session: check_names(session, admin.tenant_id, chosen))
         if dry_run:
             job = database.run(lambda session: jobs.preview_job(session, admin, request))

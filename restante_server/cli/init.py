@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts import operators, projects, tenants
+from restante.accounts import members, projects, tenants
 from restante.accounts.names import check_name
 from restante.audit.chain import lock_platform_chain
 from restante.auth.login.links import LinkPurpose, create_link
@@ -44,7 +44,7 @@ def init(email: str, url: str | None, name: str | None) -> None:
     files go in instance/ under the current folder. Run the command again to finish an interrupted
     setup, or to get a new link.
     """
-    email = operators.check_email(email)
+    email = members.check_email(email)
     if name is not None:
         check_name(name)
     try:
@@ -86,18 +86,18 @@ def _load_settings(url: str | None) -> config.Settings:
     return settings
 
 
-def _set_up(session: Session, email: str, name: str | None) -> tuple[operators.Operator, str, bool]:
+def _set_up(session: Session, email: str, name: str | None) -> tuple[members.Member, str, bool]:
     """Return the admin, the secret of a sign-in link, and whether the tenant is new."""
     audit = command_audit_context()
     lock_platform_chain(session)  # Concurrent commands must not create a tenant each.
     if existing := tenants.load_tenant_page(session, limit=1).items:
         try:
             tenant_id = tenants.find_tenant(session, name).id if name else None
-            admin = operators.find_operator(session, email, tenant_id)
+            admin = members.get_member_by_email(session, email, tenant_id)
         except NotFound as error:
             raise click.ClickException(
                 f"This database is already set up, with the tenant {existing[0].name!r}. "
-                f"{error.detail} Add to it with `restante operator invite` or `restante tenant "
+                f"{error.detail} Add to it with `restante member invite` or `restante tenant "
                 "create`. For a separate server, run `restante init` in an empty folder."
             ) from None
         return admin, create_link(session, admin, LinkPurpose.SIGN_IN, audit=audit), False
@@ -110,7 +110,7 @@ def _set_up(session: Session, email: str, name: str | None) -> tuple[operators.O
         keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
         audit=audit,
     )
-    admin = operators.invite_operator(
+    admin = members.create_member(
         session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit
     )
     return admin, create_link(session, admin, LinkPurpose.INVITE, audit=audit), True

@@ -6,7 +6,7 @@ import time
 from contextlib import suppress
 from functools import partial
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.bulk import jobs
 from restante.bulk.jobs import JobState, TriageJob
 from restante.bulk.runner import BatchConflict, run_batch
@@ -26,7 +26,7 @@ CANARY_NOTICE = (
 
 
 def finish_job(
-    database: Database, admin: Administrator, job_id: bytes, progress: Progress
+    database: Database, admin: AdminCaller, job_id: bytes, progress: Progress
 ) -> TriageJob:
     """Process a job until it ends or Ctrl-C stops it. A server may process some of its batches."""
     read_job = partial(jobs.read_job, administrator=admin, job_id=job_id)

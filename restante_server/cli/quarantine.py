@@ -15,8 +15,8 @@ import click
 import orjson
 from sqlalchemy.orm import Session
 
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import display_names
-from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.bulk import jobs
@@ -37,7 +37,7 @@ from restante_server.cli import base, output
 from restante_server.cli.accounts import find_agent
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
-from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
+from restante_server.cli.transactions import get_admin_caller, open_database, run_as_admin
 from restante_server.escaping import escape_unprintable
 
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
@@ -136,7 +136,7 @@ def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -
     The list has no payloads. To read one, run `restante quarantine show`.
     """
 
-    def work(session: Session, admin: Administrator) -> Page[dict[str, Any]]:
+    def work(session: Session, admin: AdminCaller) -> Page[dict[str, Any]]:
         chosen = _build_filter(session, admin, **filters)
         page = list_quarantined(
             session, admin, chosen, limit=limit, token=token, with_payloads=False
@@ -176,7 +176,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     The audit log records that you read the payload.
     """
 
-    def work(session: Session, admin: Administrator) -> tuple[dict[str, Any], EventContent]:
+    def work(session: Session, admin: AdminCaller) -> tuple[dict[str, Any], EventContent]:
         raw_id = decode_id(Prefix.EVENT, event_id)
         try:
             event = inspect_event(session, admin, raw_id)
@@ -295,7 +295,7 @@ def discard(**options: Any) -> None:
 
 
 def _build_filter(
-    session: Session, admin: Administrator, *, agent: str | None, project: str | None, **fields: Any
+    session: Session, admin: AdminCaller, *, agent: str | None, project: str | None, **fields: Any
 ) -> FailureFilter:
     """Convert the options to a filter. A misspelled name is an error instead of an empty result."""
     if agent is not None:
@@ -321,8 +321,8 @@ def _triage(
     if bool(event_ids) + select_all + any(value is not None for value in filters.values()) != 1:
         raise click.UsageError("Select the events in exactly one way: by ID, by filters or --all.")
 
-    def prepare(session: Session) -> tuple[Administrator, TriageRequest, TriageJob]:
-        admin = get_administrator(session, tenant)
+    def prepare(session: Session) -> tuple[AdminCaller, TriageRequest, TriageJob]:
+        admin = get_admin_caller(session, tenant)
         chosen: FailureFilter | list[bytes | None] = [decode_id(Prefix.EVENT, e) for e in event_ids]
         if not event_ids:
             # An event that fails again while the command runs must not be selected a second time.
@@ -367,7 +367,7 @@ def _name_event(error: ValidationFailed, event_ids: Sequence[str]) -> Validation
 
 
 def _run_job(
-    database: Database, admin: Administrator, request: TriageRequest, progress: Progress
+    database: Database, admin: AdminCaller, request: TriageRequest, progress: Progress
 ) -> TriageJob:
     """Start a job and process it until it ends."""
     job_id = database.run(lambda session: jobs.start_job(session, admin, request))

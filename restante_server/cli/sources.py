@@ -16,8 +16,8 @@ from typing import Any, BinaryIO
 import click
 from sqlalchemy.orm import Session
 
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import check_name, display_names
-from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.sources import manage
 from restante.sources import secrets as source_secrets
@@ -28,7 +28,7 @@ from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
 from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
-from restante_server.cli.transactions import get_administrator, run_as_admin
+from restante_server.cli.transactions import get_admin_caller, run_as_admin
 from restante_server.config import load_settings
 
 SECRET_VARIABLE = "RESTANTE_SOURCE_SECRET"
@@ -153,11 +153,11 @@ def create(
 
     def find(session: Session) -> manage.SourceDetails | None:
         return manage.find_source_by_name(
-            session, get_administrator(session, tenant), check_name(name)
+            session, get_admin_caller(session, tenant), check_name(name)
         )
 
     def add(session: Session) -> manage.SourceDetails:
-        admin, settings = get_administrator(session, tenant), base.select_given(options)
+        admin, settings = get_admin_caller(session, tenant), base.select_given(options)
         return manage.create_source(
             session, admin, _open_secrets(), name=name, scheme=provider, secret=secret, **settings
         )
@@ -189,7 +189,7 @@ def show(tenant: str, reference: str) -> None:
     SOURCE is the inbound webhook's name or ID.
     """
 
-    def work(session: Session, admin: Administrator) -> tuple[manage.SourceDetails, dict[str, str]]:
+    def work(session: Session, admin: AdminCaller) -> tuple[manage.SourceDetails, dict[str, str]]:
         found = _find_source(session, admin, reference)
         return found, display_names(session, admin.tenant_id, found.recipients)
 
@@ -295,7 +295,7 @@ def delete(tenant: str, reference: str) -> None:
     SOURCE is the inbound webhook's name or ID.
     """
 
-    def work(session: Session, admin: Administrator) -> manage.SourceDetails:
+    def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
         found = _find_source(session, admin, reference)
         manage.delete_source(session, admin, found.public_id)
         return found
@@ -306,7 +306,7 @@ def delete(tenant: str, reference: str) -> None:
 
 
 def _update(tenant: str, reference: str, **changes: Any) -> manage.SourceDetails:
-    def work(session: Session, admin: Administrator) -> manage.SourceDetails:
+    def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
         source_id = _find_source(session, admin, reference).public_id
         return manage.update_source(session, admin, _open_secrets(), source_id, **changes)
 
@@ -328,7 +328,7 @@ def _open_secrets() -> source_secrets.SourceSecrets:
     return source_secrets.SourceSecrets(load_settings().secret_keys)
 
 
-def _find_source(session: Session, admin: Administrator, reference: str) -> manage.SourceDetails:
+def _find_source(session: Session, admin: AdminCaller, reference: str) -> manage.SourceDetails:
     """Return the source with this name or id, or raise NotFound."""
     with suppress(NotFound):
         return manage.get_source(session, admin, reference)

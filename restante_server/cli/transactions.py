@@ -14,7 +14,7 @@ import click
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.tenants import find_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.operations import incarnation
@@ -43,13 +43,13 @@ def run(work: Callable[Concatenate[Session, P], T], /, *args: P.args, **kwargs: 
 
 def run_as_admin(
     tenant: str,
-    work: Callable[Concatenate[Session, Administrator, P], T],
+    work: Callable[Concatenate[Session, AdminCaller, P], T],
     /,
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
     """Like `run`, but pass an administrator of the tenant after the session."""
-    return run(lambda session: work(session, get_administrator(session, tenant), *args, **kwargs))
+    return run(lambda session: work(session, get_admin_caller(session, tenant), *args, **kwargs))
 
 
 def select_tenant(tenant: str | None) -> str:
@@ -66,9 +66,9 @@ def select_tenant(tenant: str | None) -> str:
     return found[0].tenant_id
 
 
-def get_administrator(session: Session, tenant: str) -> Administrator:
+def get_admin_caller(session: Session, tenant: str) -> AdminCaller:
     """Return an administrator of the tenant. Access to the database implies that role."""
-    return Administrator(
+    return AdminCaller(
         find_tenant(session, tenant).id, command_audit_context(), role=Role.TENANT_ADMIN, sudo=True
     )
 

@@ -79,7 +79,7 @@ EXPIRY_COLUMNS = (
     (SubscribeTicket.expires_at, timedelta(0)),
     (OidcTransaction.expires_at, timedelta(0)),
     (UsedChallenge.expires_at, timedelta(0)),
-    # For one day, a form from an expired session is saved for the operator's next sign-in.
+    # For one day, a form from an expired session is saved for the member's next sign-in.
     (MemberSession.expires_at, timedelta(days=1)),
     (FormDraft.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.

@@ -1,4 +1,4 @@
-"""Test the `list` commands for tenants, projects, agents, services, operators and OAuth clients."""
+"""Test the `list` commands for tenants, projects, agents, services, members and OAuth clients."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_lists_are_sorted_by_name_and_omit_secrets(sqlite_command: RestanteComma
     assert sqlite_command.text("project", "list", "--tenant", "other") == "No projects.\n"
 
 
-def test_operator_list_is_per_tenant_and_omits_sign_in_links(
+def test_member_list_is_per_tenant_and_omits_sign_in_links(
     sqlite_command: RestanteCommand,
 ) -> None:
     sqlite_command.create_tenant("acme")
@@ -67,36 +67,36 @@ def test_operator_list_is_per_tenant_and_omits_sign_in_links(
 
     def invited(email: str, role: str, *words: str) -> str:
         return str(
-            sqlite_command.json("operator", "invite", "--email", email, "--role", role, *words)[
-                "operator_id"
+            sqlite_command.json("member", "invite", "--email", email, "--role", role, *words)[
+                "member_id"
             ]
         )
 
     ann = invited("ann@example.com", "tenant_admin", "--tenant", "acme")
     bob = invited("bob@example.com", "operator", "--tenant", "acme")
     above = invited("root@example.com", "platform_admin")
-    sqlite_command.run("operator", "disable", "--email", "bob@example.com", "--json")
-    found = sqlite_command.json("operator", "list", "--tenant", "acme")
-    assert [(o["operator_id"], o["role"], o["status"]) for o in found["operators"]] == [
+    sqlite_command.run("member", "disable", "--email", "bob@example.com", "--json")
+    found = sqlite_command.json("member", "list", "--tenant", "acme")
+    assert [(o["member_id"], o["role"], o["status"]) for o in found["members"]] == [
         (ann, "tenant_admin", "invited"),
-        (bob, "operator", "disabled"),
+        (bob, "member", "disabled"),
     ]
-    assert found["operators"][0].keys() == {
-        *("operator_id", "email", "role", "status"),
+    assert found["members"][0].keys() == {
+        *("member_id", "email", "role", "status"),
         *("created_at", "signed_in_at", "sessions"),
     }
-    (platform,) = sqlite_command.json("operator", "list", "--platform")["operators"]
-    assert (platform["operator_id"], platform["role"]) == (above, "platform_admin")
-    assert sqlite_command.text("operator", "list", "--tenant", "other") == "No members.\n"
-    first = sqlite_command.json("operator", "list", "--tenant", "acme", "--limit", "1")
+    (platform,) = sqlite_command.json("member", "list", "--platform")["members"]
+    assert (platform["member_id"], platform["role"]) == (above, "platform_admin")
+    assert sqlite_command.text("member", "list", "--tenant", "other") == "No members.\n"
+    first = sqlite_command.json("member", "list", "--tenant", "acme", "--limit", "1")
     rest = sqlite_command.json(
-        *("operator", "list", "--tenant", "acme", "--page-token", first["next_page_token"])
+        *("member", "list", "--tenant", "acme", "--page-token", first["next_page_token"])
     )
-    assert [o["operator_id"] for o in rest["operators"]] == [bob]
+    assert [o["member_id"] for o in rest["members"]] == [bob]
     assert (
         "page_token"
         in sqlite_command.run(
-            "operator", "list", "--platform", "--page-token", first["next_page_token"]
+            "member", "list", "--platform", "--page-token", first["next_page_token"]
         ).stderr
     )
 
@@ -120,7 +120,7 @@ def test_lists_paginate_and_validate_options(sqlite_command: RestanteCommand) ->
         (("project", "list", "--tenant", "a", "--page-token", token), 1, "page_token"),
         (("agent", "list", "--tenant", "nobody"), 1, "No tenant"),
         (("agent", "list"), 2, "--tenant"),
-        (("operator", "list", "--tenant", "nobody"), 1, "No tenant"),
+        (("member", "list", "--tenant", "nobody"), 1, "No tenant"),
         (("service", "list", "--tenant", "a", "--status", "gone"), 2, "--status"),
     ):
         result = sqlite_command.run(*words, "--json")

@@ -1,6 +1,6 @@
 """Real MCP clients log in to a real server through the browser, and call tools.
 
-The operator's pages are served by a second application on the same database, in this process. Its
+The member's pages are served by a second application on the same database, in this process. Its
 outbound requests are faked, so the clients' real metadata URLs work without a network.
 """
 

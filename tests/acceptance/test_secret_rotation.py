@@ -44,7 +44,7 @@ def post_form(url: str, **form: str) -> tuple[int, dict[str, Any]]:
 
 
 class Browser:
-    """An operator's session, signed in with an invitation link."""
+    """A member's session, signed in with an invitation link."""
 
     def __init__(self, url: str, link: str) -> None:
         self._url = url
@@ -76,7 +76,7 @@ class SignedTenant:
         self.caller = Caller(self.served.url, self.agent)
         self.signers = []
         self.mint()
-        invited = ("operator", "invite", "--tenant", "acme", "--email", "ops@example.com")
+        invited = ("member", "invite", "--tenant", "acme", "--email", "ops@example.com")
         link = self.served.command.json(*invited, "--role", "operator")["url"]
         self.browser = Browser(self.served.url, link)
         self.refresh_token = self._log_in()

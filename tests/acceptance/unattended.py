@@ -65,7 +65,7 @@ class UnattendedSystem:
         self._tenant = self.server.command.create_tenant(uuid4().hex)
         self._run("project create demo")
         self._run("project update demo --backoff 1 2")
-        invitation = self._run(f"operator invite --email {MEMBER} --role tenant_admin")
+        invitation = self._run(f"member invite --email {MEMBER} --role tenant_admin")
         reviewer, approvals = self._create_agent("reviewer"), self._create_agent("approvals")
         self._run(f"agent update approvals --answered-by {MEMBER}")
         source = self._run(

@@ -9,7 +9,7 @@ from sqlalchemy import update
 from restante.models.auth import DeviceAuthorization, Login
 from restante.tokens import hash_secret
 from tests.attacks.http_client import Response
-from tests.attacks.operators import new_operator
+from tests.attacks.members import new_member
 from tests.attacks.target_server import Attacker
 
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
@@ -41,7 +41,7 @@ def refresh(who: Attacker, token: str, client: str | None = None, **form: str) -
 def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, Any]:
     """Complete a device login and return the token response."""
     begun = begin(who, client, **form)
-    approved = new_operator(who.tenant).approve(begun["user_code"], agent=who.id)
+    approved = new_member(who.tenant).approve(begun["user_code"], agent=who.id)
     assert approved.status == 200, approved.body
     response = poll(who, begun["device_code"], client)
     assert response.status == 200, response.body

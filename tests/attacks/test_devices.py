@@ -22,7 +22,7 @@ from restante.storage.clock import database_now
 from restante.tokens import hash_secret
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import DEVICE, begin, change_device, poll
-from tests.attacks.operators import Operator, new_operator
+from tests.attacks.members import Member, new_member
 from tests.attacks.target_server import Attacker, Tenant
 
 pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
@@ -36,9 +36,9 @@ def bob(acme: Tenant) -> Attacker:
 
 
 @pytest.fixture
-def manager(acme: Tenant) -> Operator:
-    """Return an operator who may approve devices for acme."""
-    return new_operator(acme)
+def manager(acme: Tenant) -> Member:
+    """Return a member who may approve devices for acme."""
+    return new_member(acme)
 
 
 def row_of(bob: Attacker, code: str) -> object:
@@ -74,7 +74,7 @@ def test_jo_075_unapproved_code_is_pending(bob: Attacker) -> None:
         polled_before(bob, begun["device_code"], 6)
 
 
-def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Operator) -> None:
+def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     over = bob.target_server.run(database_now) - timedelta(seconds=1)
     change_device(bob, begun["device_code"], expires_at=over)
@@ -89,7 +89,7 @@ def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Operator) -> No
     assert poll(bob, approved["device_code"]).error == "400 expired_token"
 
 
-def test_jo_077_denied_code_returns_access_denied(bob: Attacker, manager: Operator) -> None:
+def test_jo_077_denied_code_returns_access_denied(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     assert manager.refuse(begun["user_code"]).status == 200
     for _ in range(2):
@@ -98,7 +98,7 @@ def test_jo_077_denied_code_returns_access_denied(bob: Attacker, manager: Operat
     assert poll(bob, begun["device_code"]).error == "400 access_denied"
 
 
-def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Operator) -> None:
+def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
     assert manager.approve(begun["user_code"]).status == 200
     with ThreadPoolExecutor(6) as pool:
@@ -111,7 +111,7 @@ def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Operator) ->
 
 
 def test_jo_079_code_of_another_client_is_rejected(
-    bob: Attacker, acme: Tenant, manager: Operator
+    bob: Attacker, acme: Tenant, manager: Member
 ) -> None:
     begun, eve = begin(bob), acme.agent()
     for other in (eve.id, "restante-agent", "agt_" + "0" * 32):
@@ -122,9 +122,9 @@ def test_jo_079_code_of_another_client_is_rejected(
 
 
 def test_jo_080_user_code_guessing_is_rate_limited(
-    bob: Attacker, acme: Tenant, manager: Operator
+    bob: Attacker, acme: Tenant, manager: Member
 ) -> None:
-    """The limits per minute are 10 per operator or address, and 200 per tenant."""
+    """The limits per minute are 10 per member or address, and 200 per tenant."""
     bob.target_server.change(delete(FailedAttempt))
     code = begin(bob)["user_code"]
     csrf = csrf_of(manager)
@@ -134,41 +134,41 @@ def test_jo_080_user_code_guessing_is_rate_limited(
         response = manager.post(target, csrf=csrf, user_code=code, same="yes")
         assert response.status == 429
         assert 1 <= int(response.headers["Retry-After"]) <= 60
-    # The limit follows the operator to another address, and applies to others at the same address.
+    # The limit follows the member to another address, and applies to others at the same address.
     moved = replace(manager, http=bob.target_server.http(new_address()))
     assert moved.post("/device", csrf=csrf, user_code=code).status == 429
-    beside = replace(new_operator(acme), http=manager.http)
+    beside = replace(new_member(acme), http=manager.http)
     assert beside.post("/device", user_code=code).status == 429
-    # Many operators from many addresses have used all but two of the tenant's attempts.
+    # Many members from many addresses have used all but two of the tenant's attempts.
     subject = f"user_code:{acme.id.hex()}"
     together = FailedAttempt.subject_hash == sha256(subject.encode()).digest()
     counted = update(FailedAttempt).where(together)
     bob.target_server.change(counted.values(failures=MAX_WRONG_CODES_PER_TENANT - 2))
     for _ in range(2):
-        assert new_operator(acme).approve("BCDFG-BCDFG").status == 404
-    assert new_operator(acme).approve(code).status == 429
+        assert new_member(acme).approve("BCDFG-BCDFG").status == 404
+    assert new_member(acme).approve(code).status == 429
     # The guesses allowed during a code's lifetime succeed with a probability of at most 2^-32.
     assert len(USER_CODE_ALPHABET) ** USER_CODE_LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
     bob.target_server.change(delete(FailedAttempt))
     assert manager.approve(code).status == 200
 
 
-def csrf_of(manager: Operator) -> str:
-    """Return the CSRF token in the operator's forms."""
+def csrf_of(manager: Member) -> str:
+    """Return the CSRF token in the member's forms."""
     return (
         manager.get("/device").body.decode().partition('name="csrf" value="')[2].partition('"')[0]
     )
 
 
-def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager: Operator) -> None:
-    """Approval needs the form, which is bound to the operator's session."""
+def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager: Member) -> None:
+    """Approval needs the form, which is bound to the member's session."""
     begun = begin(bob)
     target = begun["verification_uri_complete"].removeprefix(bob.target_server.issuer)
     for _ in range(2):
         page = manager.get(target)
         assert page.status == 200
         assert begun["user_code"].encode() in page.body
-    for csrf in ("", "x", csrf_of(new_operator(bob.tenant))):
+    for csrf in ("", "x", csrf_of(new_member(bob.tenant))):
         response = manager.post(
             "/device/approve", csrf=csrf, user_code=begun["user_code"], same="yes"
         )
@@ -183,9 +183,9 @@ def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager
     assert row_of(bob, begun["device_code"]).status == "pending"
 
 
-def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, manager: Operator) -> None:
+def test_jo_082_member_of_another_tenant_cannot_approve(bob: Attacker, manager: Member) -> None:
     begun = begin(bob)
-    stranger = new_operator(bob.target_server.tenant())
+    stranger = new_member(bob.target_server.tenant())
     for target in ("/device", "/device/approve", "/device/refuse"):
         foreign, nobody = (
             stranger.post(target, user_code=code, same="yes")

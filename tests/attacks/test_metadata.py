@@ -18,7 +18,7 @@ from testkit.waiting import wait_until
 from tests.attacks.clients import algorithm, register_key
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, log_in, poll, refresh
-from tests.attacks.operators import new_operator
+from tests.attacks.members import new_member
 from tests.attacks.target_server import Attacker, Tenant
 from tests.blueprints.oauth.forged_tokens import header_of
 
@@ -141,7 +141,7 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     assert refresh(one, login["refresh_token"]).status == 200
     begun = begin(one)
     assert begun["verification_uri"] == f"{issuer}/device"
-    assert new_operator(acme).approve(begun["user_code"]).status == 200
+    assert new_member(acme).approve(begun["user_code"]).status == 200
     assert poll(one, begun["device_code"]).status == 200
     for grant in ("password", "implicit", "urn:ietf:params:oauth:grant-type:jwt-bearer"):
         assert grant not in advertised["grant_types_supported"]

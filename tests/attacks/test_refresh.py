@@ -17,7 +17,7 @@ from restante.storage.clock import database_now
 from testkit.waiting import wait_until
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
-from tests.attacks.operators import new_operator
+from tests.attacks.members import new_member
 from tests.attacks.target_server import Attacker, Tenant
 
 pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
@@ -175,5 +175,5 @@ def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: Tenant) -
         rows = bob.target_server.run(lambda s, t=table: s.execute(select(t)).all())
         dump = repr([tuple(row) for row in rows])
         assert not [secret for secret in secrets if secret in dump], table.name
-    assert new_operator(acme).approve(begun["user_code"]).status == 200
+    assert new_member(acme).approve(begun["user_code"]).status == 200
     assert poll(bob, begun["device_code"]).status == 200

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from restante.accounts.operators import invite_operator
+from restante.accounts.members import create_member
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.models.accounts import Client
 from restante.models.members import Member
@@ -198,11 +198,11 @@ def test_jo_050_revoked_access_token_is_rejected(alice: Attacker) -> None:
     assert (entry.actor_kind, entry.actor_id, entry.outcome) == ("agent", alice.id, "done")
 
 
-def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attacker) -> None:
-    """IDs have a type prefix, so agent and operator IDs never collide."""
+def test_jo_051_agent_cannot_impersonate_a_member(acme: Tenant, alice: Attacker) -> None:
+    """IDs have a type prefix, so agent and member IDs never collide."""
     target_server = alice.target_server
     tenant_admin = target_server.run(
-        lambda s: invite_operator(s, acme.id, email="admin@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, acme.id, email="admin@example.com", role=Role.TENANT_ADMIN)
     )
     mimic = acme.agent("agent:a:read", name="admin").signed_in()
     assert payload_of(mimic.token)["sub"].startswith("agt_")
@@ -211,7 +211,7 @@ def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attack
     for sub in (tenant_admin.public_id, "admin", "admin@example.com", "", "agt_1", as_service):
         assert mimic.stats(mimic.with_claims(sub=sub, client_id=sub)).is_invalid_token
     target_server.change(
-        update(Member).where(Member.operator_id == tenant_admin.id).values(status="active")
+        update(Member).where(Member.member_id == tenant_admin.id).values(status="active")
     )
     session = target_server.run(lambda s: begin_session(s, tenant_admin, method=LoginMethod.LINK))
     cookie = {"Cookie": f"restante-session={session}"}

@@ -15,7 +15,7 @@ from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.library import producer_of
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import actions, make_operator, signed_in
+from tests.blueprints.console.support.browser import actions, make_member, signed_in
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import build_body, create_sender
 from tests.blueprints.support.world import Caller, World, verbs
@@ -87,7 +87,7 @@ def test_streams_sources_and_application_publishing_stop(world: World, alice: Ca
 
 
 def test_platform_admin_suspends_a_tenant_and_locks_out_its_operators(world: World) -> None:
-    operator = make_operator(world)
+    operator = make_member(world)
     member = signed_in(world, operator)
     admin = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN, email="p@example.com")
     path = f"/platform/tenants/{encode_id(Prefix.TENANT, world.tenants['acme'])}"

@@ -13,13 +13,13 @@ from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator, Operator, invite_operator
+from restante import models
+from restante.accounts.members import AdminCaller, Member, create_member
 from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.bulk.runner import run_batch
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.models.members import Member
 from restante.models.schedules import Schedule
 from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
@@ -64,7 +64,7 @@ class SeededServer:
 
     world: World
     served: Served = field(init=False)
-    operators: dict[Role, Operator] = field(default_factory=dict)
+    members: dict[Role, Member] = field(default_factory=dict)
     agents: dict[str, Caller] = field(default_factory=dict)
     ids: dict[str, str] = field(default_factory=dict)
     admin_service: Caller | None = None
@@ -80,8 +80,8 @@ class SeededServer:
     def context(
         self, browser: Browser, role: Role = Role.TENANT_ADMIN, **how: Any
     ) -> BrowserContext:
-        """A browser in which an operator of that role has just signed in."""
-        who = self.operators[role]
+        """A browser in which a member of that role has just signed in."""
+        who = self.members[role]
         by = AuditContext(who.actor, "192.0.2.17")
         token = self.run(
             lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent=FIREFOX, audit=by)
@@ -129,9 +129,9 @@ def _create_tenant(one: SeededServer) -> None:
         (Role.PLATFORM_ADMIN, None),
     ):
         email = f"{role.value.replace('_', '-')}@example.com"
-        who = one.run(lambda s, i=whose, e=email, r=role: invite_operator(s, i, email=e, role=r))
-        one.operators[role] = who
-    active = update(Member).values(status="active")
+        who = one.run(lambda s, i=whose, e=email, r=role: create_member(s, i, email=e, role=r))
+        one.members[role] = who
+    active = update(models.members.Member).values(status="active")
     one.run(lambda s: s.execute(active))
 
 
@@ -176,9 +176,9 @@ def _fill(one: SeededServer, poison: int) -> None:
     assert decided(admin_service, active, "approve").status_code == 200
     one.run(lambda s: write_sample_history(s, world.tenants[TENANT]))
     group = admin_service.get("admin/quarantine").json["groups"][0]
-    admin = one.operators[Role.TENANT_ADMIN]
+    admin = one.members[Role.TENANT_ADMIN]
     one.ids |= {
-        "operator_id": admin.public_id,
+        "member_id": admin.public_id,
         "passkey_id": make_passkey(world, admin, "Work laptop"),
         "agent_id": clerk.id,
         "event_id": group["sample"]["event_id"] if "sample" in group else held[1]["event_id"],
@@ -236,8 +236,8 @@ def _add_questions(server: SeededServer) -> str:
     """Create an inbox with open questions and an answered one. Return the ID of an open one."""
     world, agents = server.world, server.agents
     inbox = world.agent(TENANT, "approvals", ["agent:*:claim"], scopes=["agent:billing:claim"])
-    people = [server.operators[role] for role in (Role.OPERATOR, Role.TENANT_ADMIN)]
-    admin = Administrator(world.tenants[TENANT], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    people = [server.members[role] for role in (Role.OPERATOR, Role.TENANT_ADMIN)]
+    admin = AdminCaller(world.tenants[TENANT], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     server.run(lambda s: set_answerers(s, admin, inbox.id, [person.email for person in people]))
     refund = {"order": 1042, "amount": 480.5, "currency": "EUR", "reason": "Damaged in transit"}
     letter = "Hello,\n\nYour shipment is delayed by two days. We are sorry for the trouble."

@@ -53,7 +53,7 @@ def test_admin_signs_in_approves_and_returns_to_the_client(
         "code_challenge_method": "S256",
     }
     admin = ("--tenant", "acme", "--email", "o@example.com", "--role", "tenant_admin")
-    link = command.json("operator", "invite", *admin)["url"]
+    link = command.json("member", "invite", *admin)["url"]
 
     def start_login() -> None:
         page.goto(f"http://localhost:{client_port}/?{urlencode(parameters)}")

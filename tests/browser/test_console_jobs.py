@@ -1,4 +1,4 @@
-"""Test operator tasks end to end in a browser with JavaScript, on one shared server."""
+"""Test member tasks end to end in a browser with JavaScript, on one shared server."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_pages", worker_folder)
     with seeded_server(url, worker_folder) as seeded:
-        seeded.ids["operator_id"] = seeded.operators[Role.OPERATOR].public_id
+        seeded.ids["member_id"] = seeded.members[Role.OPERATOR].public_id
         seeded.ids["entry_id"] = latest_entry_id(seeded.world, TENANT)
         yield seeded
 

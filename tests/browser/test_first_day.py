@@ -184,7 +184,7 @@ def register_webhook(variables: dict[str, str], endpoint: Server, folder: Path) 
 def test_admin_needs_no_server_command_after_the_first_link(
     page: Page, server: Served, database: Database, endpoint: Server, tmp_path: Path
 ) -> None:
-    invite = "operator invite --tenant acme --role tenant_admin --email admin@example.com"
+    invite = "member invite --tenant acme --role tenant_admin --email admin@example.com"
     page.goto(server.command.json(*invite.split())["url"])
     press(page, "Sign in")
     press(page, "Create passkey")

@@ -27,7 +27,7 @@ def test_member_sets_up_a_protected_ntfy_topic(
     with run_ntfy(tmp_path) as ntfy, browser.new_context() as context:
         served = serve(database_url, settings=ntfy.settings)
         options = ("--tenant", "acme", "--email", "ops@example.com", "--role", "operator")
-        invitation = served.command.text("operator", "invite", *options)
+        invitation = served.command.text("member", "invite", *options)
         context.set_default_timeout(STEP_MILLISECONDS)
         context.add_init_script(skip_if_unavailable(script))
         page = context.new_page()

@@ -50,7 +50,7 @@ def check_page(page: Page, heading: str) -> None:
 
 def test_enrol_sign_in_confirm_and_resume(page: Page, server: SeededServer) -> None:
     authenticator, database = VirtualAuthenticator(page), server.world.state.database
-    admin = server.operators[Role.TENANT_ADMIN]
+    admin = server.members[Role.TENANT_ADMIN]
     page.goto(f"/sign-in/{server.run(lambda s: create_link(s, admin, LinkPurpose.SIGN_IN))}")
     press(page, "Sign in")
     check_page(page, "Create a passkey")
@@ -98,14 +98,14 @@ def test_recovery_link_replaces_a_lost_passkey(
     with server.context(browser) as admin_context:
         admin_context.add_init_script(skip_if_unavailable(script))
         admin_page = admin_context.new_page()
-        admin_page.goto(f"/members/{server.operators[Role.OPERATOR].public_id}")
+        admin_page.goto(f"/members/{server.members[Role.OPERATOR].public_id}")
         press(admin_page, "Create recovery link")
         check_page(admin_page, "Recovery link for operator@example.com")
         page.goto(admin_page.locator("#link").inner_text())
         press(page, "Recover account")
         press(page, "Create passkey")
         page.wait_for_url("/overview")
-        admin_page.goto(f"/members/{server.operators[Role.OPERATOR].public_id}")
+        admin_page.goto(f"/members/{server.members[Role.OPERATOR].public_id}")
         expect(admin_page.locator("#passkeys")).to_contain_text("Never used")
         check_page(admin_page, "operator@example.com")
 

@@ -1,4 +1,4 @@
-"""Test operator sign-in in a browser with two real OpenID Connect providers."""
+"""Test member sign-in in a browser with two real OpenID Connect providers."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def served(provider: RunningProvider, port: int, tmp_path: Path) -> Iterator[Ser
     command.create_tenant("acme")
     for name in ("ops", "unverified"):
         words = ("--tenant", "acme", "--email", f"{name}@example.com", "--role", "tenant_admin")
-        command.json("operator", "invite", *words)
+        command.json("member", "invite", *words)
     made = Served(url, log=tmp_path / "serve.log", port=port, settings=settings)
     made.wait_until_ready()
     yield made

@@ -561,7 +561,7 @@ def no_server_errors(run: Run) -> Iterator[str]:
 def requests_valid(run: Run) -> Iterator[str]:
     """The clients send only valid requests, so none is rejected as invalid or forbidden."""
     for call in run.calls:
-        # An event can leave quarantine between the operator's listing and the request.
+        # An event can leave quarantine between the member's listing and the request.
         if call.status in (400, 403, 413, 422) and call.verb not in ("redrive", "discard"):
             yield f"{call.client} got status {call.status} for its {call.verb} request: {call.told}"
 

@@ -1,4 +1,4 @@
-"""An operator's script that redrives and discards quarantined events while the agents work."""
+"""A member's script that redrives and discards quarantined events while the agents work."""
 
 from __future__ import annotations
 

@@ -30,9 +30,9 @@ Agent(client, lambda delivery: [handle(delivery), handle(delivery)][1]).run(unti
 def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> None:
     python = skip_if_unavailable(launch.install_frameworks)
     with seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server:
-        world, operator = server.world, server.operators[Role.OPERATOR]
+        world, member = server.world, server.members[Role.OPERATOR]
         agent, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
-        admin, person = administrator(world, TENANT), signed_in(world, operator)
+        admin, person = administrator(world, TENANT), signed_in(world, member)
         (tmp_path / "instance").mkdir(exist_ok=True)
 
         def run() -> list[str]:
@@ -62,7 +62,7 @@ def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> Non
 
         (claimed,) = inbox.claim(limit=1)
         settle(inbox, claimed, result={"decision": "accept", "value": "forged"})
-        change(admin, inbox, answered_by=[operator.email])
+        change(admin, inbox, answered_by=[member.email])
         reply(person, ids[1])
         reply(person, ids[2], decision="edit", proposal='{"n": 20}')
         reply(person, ids[3], decision="decline")

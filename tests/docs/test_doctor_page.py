@@ -32,7 +32,7 @@ TEST_FILES = [
     "restante_server/cli/test_connection_check.py",
     "restante_server/cli/test_doctor.py",
     "restante_server/cli/test_doctor_host.py",
-    "restante_server/cli/test_operators.py",
+    "restante_server/cli/test_members.py",
     "restante_server/cli/test_proxy_check.py",
 ]
 

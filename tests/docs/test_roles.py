@@ -41,7 +41,7 @@ def test_every_permission_has_a_rule() -> None:
 
 def test_roles_have_expected_permissions() -> None:
     of = {role: {right for right in Permission if role_allows(role, right)} for role in Role}
-    # A tenant admin has every operator permission. A platform admin shares none of them.
+    # A tenant admin has every member permission. A platform admin shares none of them.
     assert of[Role.OPERATOR] < of[Role.TENANT_ADMIN]
     assert not of[Role.PLATFORM_ADMIN] & of[Role.TENANT_ADMIN]
     assert of[Role.OPERATOR] == {

@@ -39,7 +39,7 @@ class Targets:
         self.reset()
 
     def reset(self) -> None:
-        """Create a new tenant with one of every resource, and sign in its operators."""
+        """Create a new tenant with one of every resource, and sign in its members."""
         name = f"f{next(_numbers)}"
         tenant = self.tenant = f"fuzz-{name}"
         self.world.tenant(tenant, "main", "alone")
@@ -55,7 +55,7 @@ class Targets:
         }
 
     def is_usable(self) -> bool:
-        """Return whether the agent, the service and the operators still have access."""
+        """Return whether the agent, the service and the members still have access."""
         responses = [
             self.home.agent.get("A/inbox/stats"),
             self.home.admin_service.get("admin/tenant"),

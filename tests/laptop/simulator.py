@@ -18,7 +18,7 @@ from uuid import uuid4
 import psutil
 from sqlalchemy import select
 
-from restante.accounts.operators import find_operator
+from restante.accounts.members import get_member_by_email
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.inbox import timers
 from restante.models.inbox import EventHistory
@@ -34,7 +34,7 @@ from testkit.waiting import wait_until
 from tests.blueprints.console.support.html import parse
 from tests.chaos.clocks import install_faketime
 from tests.laptop.network import Network
-from tests.sdk.cli.test_login import Operator
+from tests.sdk.cli.test_login import Member
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 
@@ -95,9 +95,7 @@ class Simulation(Server):
         self.sender = stack.enter_context(self.service(*scopes).client())
         (folder / "work.sh").write_text(WORK)
         self.served.wait_until_ready()
-        self.person = Operator(
-            self, self.tenant, PERSON, timeout=60, headers={"connection": "close"}
-        )
+        self.person = Member(self, self.tenant, PERSON, timeout=60, headers={"connection": "close"})
         stack.callback(self.person.http.close)
 
     @contextmanager
@@ -159,9 +157,9 @@ class Simulation(Server):
         self.administer("PATCH", f"agents/{inbox.client_id}", answered_by=[PERSON])
         return inbox
 
-    def sign_in(self) -> Operator:
+    def sign_in(self) -> Member:
         """Return the person's browser with a new session, because the last one may have expired."""
-        member = self.database.run(lambda session: find_operator(session, PERSON))
+        member = self.database.run(lambda session: get_member_by_email(session, PERSON))
         secret = self.database.run(lambda s: create_link(s, member, LinkPurpose.SIGN_IN))
         self.person.http.cookies.clear()
         self._submit(f"/sign-in/{secret}")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import select, update
 
-from restante.accounts.operators import find_operator
+from restante.accounts.members import get_member_by_email
 from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
 from restante.models.members import MemberChannel
@@ -36,7 +36,7 @@ def shared_simulation(phone: NtfyServer, tmp_path: Path) -> Iterator[Simulation]
         policy = Policy(allowlist=parse_allowlist(phone.settings["RESTANTE_EGRESS_ALLOW"]))
         save = partial(save_channel, message_format="ntfy", policy=policy, secret_keys=[SECRET_KEY])
         simulation.database.run(
-            lambda s: save(s, find_operator(s, PERSON), url=phone.url, token=phone.token)
+            lambda s: save(s, get_member_by_email(s, PERSON), url=phone.url, token=phone.token)
         )
         yield simulation
 

@@ -22,7 +22,7 @@ import restante
 import restante_agent
 from app import create_app
 from restante.accounts.agents import create_agent
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -176,7 +176,7 @@ def exercise(folder: Path, cwd: Path) -> None:
         tokens = [post("token", basic, grant_type="client_credentials")]
 
         key = ECKey.generate_key("P-256")
-        admin = Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+        admin = AdminCaller(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
         jwk = key.as_dict(private=False)
         database.run(lambda s: add_key(s, admin, agent.kind, client_id, public_jwk=jwk))
         now = int(time.time())
@@ -188,8 +188,8 @@ def exercise(folder: Path, cwd: Path) -> None:
         tokens.append(post("token", grant_type="client_credentials", **assertion))
 
         device = post("device_authorization", client_id=client_id)
-        operator = make_approver(tenant.id)
-        database.run(lambda s: approve(s, operator, user_code=device["user_code"]))
+        member = make_approver(tenant.id)
+        database.run(lambda s: approve(s, member, user_code=device["user_code"]))
         database.engine.dispose()
         code = {"grant_type": DEVICE_CODE_GRANT_TYPE, "device_code": device["device_code"]}
         tokens.append(post("token", client_id=client_id, **code))

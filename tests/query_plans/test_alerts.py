@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from sqlalchemy import insert, text
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.models.accounts import Project
@@ -56,7 +56,7 @@ def build_rows(tenant_id: bytes, now: datetime) -> list[list[dict[str, Any]]]:
 
 
 def test_alerts_read_few_rows(database: TestDatabase) -> None:
-    who, names = Administrator(new_id(), IN_PROCESS, role=Role.OPERATOR), [t.name for t in TABLES]
+    who, names = AdminCaller(new_id(), IN_PROCESS, role=Role.OPERATOR), [t.name for t in TABLES]
 
     def check() -> None:
         for load in (list_refusing_sources, list_self_paused):

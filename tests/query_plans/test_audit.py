@@ -32,7 +32,7 @@ def chain_id(database: TestDatabase) -> bytes:
             "number": number,
             "entry_id": new_id(),
             "at": now + timedelta(seconds=number),
-            "actor_kind": "operator",
+            "actor_kind": "member",
             "actor_id": "opr_rare" if number % 1_000 == 0 else "opr_often",
             "action": "agent.pause" if number % 1_000 == 0 else "event.redrive",
             "target": f"evt_{number % 1_000}",

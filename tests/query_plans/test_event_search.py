@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
@@ -60,7 +60,7 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
             )
         connection.commit()
         connection.invalidate()  # Drop the temporary tables of `fill`.
-    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     for filters, count, budget in (
         ({}, PAGE, PAGE_ROWS),
         ({"until": later}, PAGE, PAGE_ROWS),

@@ -15,8 +15,8 @@ from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
 from restante.accounts.grants import list_agent_grants
+from restante.accounts.members import AdminCaller
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.lifecycle import State
@@ -58,7 +58,7 @@ def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
 
 
 @pytest.fixture
-def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> Administrator:
+def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> AdminCaller:
     """Return an administrator of a tenant with thousands of agents."""
     tenant_id, now = new_id(), database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
@@ -109,10 +109,10 @@ def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> A
     with database.engine.begin() as connection:
         for table, rows in zip(TABLES, contents, strict=True):
             connection.execute(insert(table), rows)
-    return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
+    return AdminCaller(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 
-def test_inbox_pages_read_few_rows(database: TestDatabase, administrator: Administrator) -> None:
+def test_inbox_pages_read_few_rows(database: TestDatabase, administrator: AdminCaller) -> None:
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
         ("attention", lambda s: load_alerts(s, administrator), ROWS_PER_AGENT * AGENTS),
         (
@@ -146,7 +146,7 @@ def test_inbox_pages_read_few_rows(database: TestDatabase, administrator: Admini
 
 
 def test_rare_grant_is_found_among_many_agents(
-    database: TestDatabase, administrator: Administrator
+    database: TestDatabase, administrator: AdminCaller
 ) -> None:
     found, _ = database.run(
         lambda s: list_agent_grants(s, administrator, limit=PAGE, project="rare")

@@ -144,7 +144,7 @@ def run_twice(job: Job) -> None:
 
 def add_notified_member(session: Session, tenant_id: bytes) -> None:
     """Insert the rows directly, because the made-up history has no valid audit chain."""
-    now, key = database_now(session), {"operator_id": new_id()}
+    now, key = database_now(session), {"member_id": new_id()}
     member = {"tenant_id": tenant_id, "email": f"{new_id().hex()}@example.com", "created_at": now}
     session.execute(insert(Member).values(role="tenant_admin", **key, **member))
     channel = {"format": "ntfy", "destination_encrypted": b"", "history": b"{}", "failures": 0}

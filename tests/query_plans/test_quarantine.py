@@ -14,7 +14,7 @@ import pytest
 from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.models.inbox import EventFailure
@@ -42,7 +42,7 @@ def statistics_of_empty_table(database: TestDatabase) -> Iterator[None]:
 
 
 @pytest.fixture
-def administrator(database: TestDatabase) -> Administrator:
+def administrator(database: TestDatabase) -> AdminCaller:
     """Return an administrator of a tenant with thousands of quarantined events."""
     tenant_id, often, now = new_id(), new_id(), database.run(database_now)
     rows: list[dict[str, Any]] = [
@@ -64,12 +64,10 @@ def administrator(database: TestDatabase) -> Administrator:
     ]
     with database.engine.begin() as connection:
         connection.execute(insert(EventFailure), rows)
-    return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
+    return AdminCaller(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 
-def test_quarantine_pages_read_few_rows(
-    database: TestDatabase, administrator: Administrator
-) -> None:
+def test_quarantine_pages_read_few_rows(database: TestDatabase, administrator: AdminCaller) -> None:
     rare = (
         FailureFilter(recipient_id=RARE),
         FailureFilter(project_id=RARE),

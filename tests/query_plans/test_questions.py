@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.operators import Administrator, invite_operator
+from restante.accounts.members import AdminCaller, create_member
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from restante.questions import listing
@@ -21,9 +21,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 def test_open_questions_are_found_without_reading_whole_queues(database: TestDatabase) -> None:
     tenant = make_tenant(database)
     questions, other = tenant.agent(), tenant.agent()
-    invite = partial(invite_operator, tenant_id=tenant.id, role=Role.OPERATOR)
+    invite = partial(create_member, tenant_id=tenant.id, role=Role.OPERATOR)
     person, bystander = (database.run(partial(invite, email=f"{n}@example.com")) for n in "ab")
-    admin = Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    admin = AdminCaller(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     database.run(lambda s: set_answerers(s, admin, questions.agent.public_id, [person.email]))
     for inbox in (questions, other) * 2:
         inbox.publish_many([inbox.publication()] * 1_000)

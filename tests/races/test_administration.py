@@ -10,7 +10,7 @@ from sqlalchemy import select
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, find_client, set_status
 from restante.accounts.grants import get_grants, replace_grants
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_secret
 from restante.errors import NotFound, TooManyKeys
@@ -28,15 +28,15 @@ SIDES = (["agent:p:read", "agent:p:claim"], ["agent:q:publish", "agent:q:read"])
 
 
 @pytest.fixture
-def administrator(tenant: Tenant) -> Administrator:
-    return Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+def administrator(tenant: Tenant) -> AdminCaller:
+    return AdminCaller(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
 
 
-def replacing(administrator: Administrator, inbox: AgentInbox, grants: list[str]) -> Work:
+def replacing(administrator: AdminCaller, inbox: AgentInbox, grants: list[str]) -> Work:
     return lambda session: replace_grants(session, administrator, inbox.agent.public_id, grants)
 
 
-def setting(administrator: Administrator, inbox: AgentInbox, status: ClientStatus) -> Work:
+def setting(administrator: AdminCaller, inbox: AgentInbox, status: ClientStatus) -> Work:
     return lambda session: set_status(session, administrator, AGENT, inbox.agent.public_id, status)
 
 
@@ -52,7 +52,7 @@ def status(inbox: AgentInbox) -> ClientStatus:
 
 @pytest.mark.parametrize("first", [0, 1])
 def test_second_grant_replacement_waits_and_wins(
-    inbox: AgentInbox, administrator: Administrator, first: int
+    inbox: AgentInbox, administrator: AdminCaller, first: int
 ) -> None:
     one = Player(inbox.database, replacing(administrator, inbox, SIDES[first]), holding=True)
     other = Player(inbox.database, replacing(administrator, inbox, SIDES[1 - first]))
@@ -63,16 +63,14 @@ def test_second_grant_replacement_waits_and_wins(
 
 
 def test_concurrent_grant_replacements_never_mix(
-    inbox: AgentInbox, administrator: Administrator
+    inbox: AgentInbox, administrator: AdminCaller
 ) -> None:
     works: list[Any] = [replacing(administrator, inbox, SIDES[n % 2]) for n in range(6)]
     assert at_once(inbox.database, works) == [sorted(SIDES[n % 2]) for n in range(6)]
     assert granted(inbox) in [sorted(side) for side in SIDES]
 
 
-def test_granting_after_agent_removal_fails(
-    inbox: AgentInbox, administrator: Administrator
-) -> None:
+def test_granting_after_agent_removal_fails(inbox: AgentInbox, administrator: AdminCaller) -> None:
     remover = Player(
         inbox.database, setting(administrator, inbox, ClientStatus.REMOVED), holding=True
     )
@@ -85,7 +83,7 @@ def test_granting_after_agent_removal_fails(
 
 
 def test_agent_removal_deletes_concurrently_added_grants(
-    inbox: AgentInbox, administrator: Administrator
+    inbox: AgentInbox, administrator: AdminCaller
 ) -> None:
     granter = Player(inbox.database, replacing(administrator, inbox, SIDES[0]), holding=True)
     remover = Player(inbox.database, setting(administrator, inbox, ClientStatus.REMOVED))
@@ -97,7 +95,7 @@ def test_agent_removal_deletes_concurrently_added_grants(
 
 @pytest.mark.parametrize("first", ["claim", "disable"])
 def test_disabling_and_claiming_do_not_block_each_other(
-    inbox: AgentInbox, administrator: Administrator, first: str
+    inbox: AgentInbox, administrator: AdminCaller, first: str
 ) -> None:
     event_id = inbox.publish().event_id
     works: dict[str, Work] = {
@@ -112,7 +110,7 @@ def test_disabling_and_claiming_do_not_block_each_other(
     assert (inbox.state(event_id), status(inbox)) == (State.CLAIMED, ClientStatus.DISABLED)
 
 
-def test_pause_stops_claims_once_committed(inbox: AgentInbox, administrator: Administrator) -> None:
+def test_pause_stops_claims_once_committed(inbox: AgentInbox, administrator: AdminCaller) -> None:
     inbox.publish()
     pausing = Player(
         inbox.database, lambda s: pause_agent(s, administrator, inbox.agent.public_id), holding=True
@@ -124,7 +122,7 @@ def test_pause_stops_claims_once_committed(inbox: AgentInbox, administrator: Adm
 
 
 def test_adding_a_secret_waits_for_a_grant_change(
-    inbox: AgentInbox, tenant: Tenant, administrator: Administrator
+    inbox: AgentInbox, tenant: Tenant, administrator: AdminCaller
 ) -> None:
     """The permission check for a new secret must see grants that are being added."""
     inbox.run(replacing(administrator, inbox, []))
@@ -143,7 +141,7 @@ def test_adding_a_secret_waits_for_a_grant_change(
 
 
 def test_concurrent_requests_cannot_exceed_two_secrets(
-    inbox: AgentInbox, administrator: Administrator
+    inbox: AgentInbox, administrator: AdminCaller
 ) -> None:
     works: list[Any] = [lambda s: add_secret(s, administrator, AGENT, inbox.agent.public_id)] * 4
     outcomes = at_once(inbox.database, works)

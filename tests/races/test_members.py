@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.operators import (
-    Administrator,
-    Operator,
-    OperatorStatus,
-    get_operator,
-    invite_operator,
+from restante.accounts.members import (
+    AdminCaller,
+    Member,
+    MemberStatus,
+    create_member,
+    get_member,
 )
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.links import LinkPurpose, consume_link, create_link
-from restante.auth.login.members import LastAdministrator, disable_member, set_member_role
+from restante.auth.login.members import LastAdmin, disable_member, set_member_role
 from restante.permissions.roles import Role
 from testkit.factories import Tenant
 from tests.races.players import Player
@@ -24,22 +24,22 @@ from tests.races.verbs import Work
 pytestmark = pytest.mark.servers_only
 
 
-def create_admin(tenant: Tenant, name: str) -> Operator:
+def create_admin(tenant: Tenant, name: str) -> Member:
     """Create an active tenant administrator."""
 
-    def make(session: Any) -> Operator:
-        invited = invite_operator(
+    def make(session: Any) -> Member:
+        invited = create_member(
             session, tenant.id, email=f"{name}@example.com", role=Role.TENANT_ADMIN
         )
         consume_link(session, create_link(session, invited, LinkPurpose.INVITE))
-        return get_operator(session, invited.id)
+        return get_member(session, invited.id)
 
     return tenant.database.run(make)
 
 
-def leaving(tenant: Tenant, who: Operator, whom: Operator, verb: str) -> Work:
-    by = AuditContext(Actor(ActorKind.OPERATOR, who.public_id))
-    admin = Administrator(tenant.id, by, role=Role.TENANT_ADMIN, sudo=True)
+def leaving(tenant: Tenant, who: Member, whom: Member, verb: str) -> Work:
+    by = AuditContext(Actor(ActorKind.MEMBER, who.public_id))
+    admin = AdminCaller(tenant.id, by, role=Role.TENANT_ADMIN, sudo=True)
     if verb == "disable":
         return lambda session: disable_member(session, admin, whom.public_id)
     return lambda session: set_member_role(session, admin, whom.public_id, "operator")
@@ -54,8 +54,8 @@ def test_one_admin_remains(tenant: Tenant, verb: str, each_other: bool) -> None:
     second = Player(tenant.database, leaving(tenant, ben, targets[1], "disable"))
     second.wait_until_blocked()
     first.commit()
-    with pytest.raises(LastAdministrator):
+    with pytest.raises(LastAdmin):
         second.answer()
-    now = [tenant.database.run(lambda s, o=o: get_operator(s, o.id)) for o in (ann, ben)]
-    able = [o.role is Role.TENANT_ADMIN and o.status is OperatorStatus.ACTIVE for o in now]
+    now = [tenant.database.run(lambda s, o=o: get_member(s, o.id)) for o in (ann, ben)]
+    able = [o.role is Role.TENANT_ADMIN and o.status is MemberStatus.ACTIVE for o in now]
     assert sum(able) == 1

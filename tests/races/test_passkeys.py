@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator, invite_operator
+from restante.accounts.members import Member, create_member
 from restante.audit.entries import IN_PROCESS
 from restante.auth.login.links import LinkPurpose, create_link, sign_in_by_link
 from restante.auth.login.passkeys import list_passkeys
@@ -26,7 +26,7 @@ PARTY = RelyingParty(ORIGIN, ["a-secret-key"])
 
 @dataclass
 class Account:
-    """A signed-in operator with one authenticator."""
+    """A signed-in member with one authenticator."""
 
     database: TestDatabase
     login: SignedIn
@@ -34,7 +34,7 @@ class Account:
     key: Authenticator
 
     def register(self, session: Session, key: Authenticator) -> PasskeyFailure | None:
-        options = PARTY.start_registration(session, self.login.operator, self.cookie)
+        options = PARTY.start_registration(session, self.login.member, self.cookie)
         response = PasskeyResponse(key.create(options), self.cookie)
         return PARTY.register(session, self.login, response, name="Laptop", audit=IN_PROCESS)
 
@@ -43,8 +43,8 @@ class Account:
         return PasskeyResponse(self.key.get(options), "visitor")
 
 
-def use_link(session: Session, operator: Operator, purpose: LinkPurpose) -> str:
-    cookie = sign_in_by_link(session, create_link(session, operator, purpose), audit=IN_PROCESS)
+def use_link(session: Session, member: Member, purpose: LinkPurpose) -> str:
+    cookie = sign_in_by_link(session, create_link(session, member, purpose), audit=IN_PROCESS)
     assert isinstance(cookie, str)
     return cookie
 
@@ -52,10 +52,10 @@ def use_link(session: Session, operator: Operator, purpose: LinkPurpose) -> str:
 @pytest.fixture
 def account(database: TestDatabase) -> Account:
     tenant = make_tenant(database)
-    operator = database.run(
-        lambda s: invite_operator(s, tenant.id, email="ops@example.com", role=Role.OPERATOR)
+    member = database.run(
+        lambda s: create_member(s, tenant.id, email="ops@example.com", role=Role.OPERATOR)
     )
-    cookie = database.run(lambda s: use_link(s, operator, LinkPurpose.SIGN_IN))
+    cookie = database.run(lambda s: use_link(s, member, LinkPurpose.SIGN_IN))
     login = database.run(lambda s: resume_session(s, cookie))
     assert login is not None
     account = Account(database, login, cookie, Authenticator())
@@ -64,8 +64,8 @@ def account(database: TestDatabase) -> Account:
 
 
 def start_recovery(database: TestDatabase, account: Account) -> Player:
-    operator = account.login.operator
-    return Player(database, lambda s: use_link(s, operator, LinkPurpose.RECOVERY), holding=True)
+    member = account.login.member
+    return Player(database, lambda s: use_link(s, member, LinkPurpose.RECOVERY), holding=True)
 
 
 def test_concurrent_replay_signs_in_once(database: TestDatabase, account: Account) -> None:
@@ -95,4 +95,4 @@ def test_registration_during_a_recovery_leaves_no_passkey(
     recovery.commit()
     with pytest.raises(NotFound):
         registration.answer()
-    assert database.run(lambda s: list_passkeys(s, account.login.operator)) == []
+    assert database.run(lambda s: list_passkeys(s, account.login.member)) == []

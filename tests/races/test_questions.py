@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.operators import Administrator, Operator, invite_operator
+from restante.accounts.members import AdminCaller, Member, create_member
 from restante.audit.entries import IN_PROCESS
 from restante.errors import EventFinal
 from restante.inbox.cancel import withdraw
@@ -24,24 +24,24 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.fixture
-def people(tenant: Tenant, inbox: AgentInbox) -> list[Operator]:
-    """Two operators who answer the inbox of `mail`."""
+def people(tenant: Tenant, inbox: AgentInbox) -> list[Member]:
+    """Two members who answer the inbox of `mail`."""
     emails, run = ["ops@example.com", "lead@example.com"], inbox.database.run
-    invite = partial(invite_operator, tenant_id=tenant.id, role=Role.OPERATOR)
+    invite = partial(create_member, tenant_id=tenant.id, role=Role.OPERATOR)
     invited = [run(partial(invite, email=email)) for email in emails]
-    admin = Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    admin = AdminCaller(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     run(lambda session: set_answerers(session, admin, inbox.agent.public_id, emails))
     return invited
 
 
-def accepting(person: Operator, event_id: bytes) -> Work:
+def accepting(person: Member, event_id: bytes) -> Work:
     reply = Reply(Decision.ACCEPT)
     return lambda session: answer_question(session, person, IN_PROCESS, event_id, reply)
 
 
 @pytest.mark.parametrize("key", [None, "order"])
 def test_only_one_of_two_simultaneous_answers_counts(
-    tenant: Tenant, inbox: AgentInbox, people: list[Operator], key: str | None
+    tenant: Tenant, inbox: AgentInbox, people: list[Member], key: str | None
 ) -> None:
     asker = tenant.agent()
     for _ in range(5):
@@ -55,7 +55,7 @@ def test_only_one_of_two_simultaneous_answers_counts(
         assert report.told["payload"]["answered_by"]["id"] == people[winner].public_id
 
 
-def test_second_answer_waits_for_the_first(inbox: AgentInbox, people: list[Operator]) -> None:
+def test_second_answer_waits_for_the_first(inbox: AgentInbox, people: list[Member]) -> None:
     event_id = inbox.publish().event_id
     first = Player(inbox.database, accepting(people[0], event_id), holding=True)
     second = Player(inbox.database, accepting(people[1], event_id))
@@ -67,7 +67,7 @@ def test_second_answer_waits_for_the_first(inbox: AgentInbox, people: list[Opera
 
 @pytest.mark.parametrize("answers_first", [True, False])
 def test_answer_and_cancellation_exclude_each_other(
-    inbox: AgentInbox, people: list[Operator], *, answers_first: bool
+    inbox: AgentInbox, people: list[Member], *, answers_first: bool
 ) -> None:
     event_id = inbox.publish().event_id
     works: list[Work] = [
@@ -84,7 +84,7 @@ def test_answer_and_cancellation_exclude_each_other(
 
 
 def test_question_that_expires_while_the_answer_waits_is_not_accepted(
-    inbox: AgentInbox, people: list[Operator]
+    inbox: AgentInbox, people: list[Member]
 ) -> None:
     expires_at = inbox.database.run(database_now) + timedelta(seconds=60)
     event_id = inbox.publish(expires_at=expires_at).event_id

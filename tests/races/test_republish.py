@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import RepublishRefused
 from restante.permissions.roles import Role
@@ -21,8 +21,8 @@ def test_second_republish_waits_and_is_refused(inbox: AgentInbox) -> None:
     event = inbox.publish().event_id
     pass_time(inbox.database, days=31)
     inbox.retain()
-    operator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    work = partial(republish, administrator=operator, event_id=event, reason="again")
+    member = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    work = partial(republish, administrator=member, event_id=event, reason="again")
     first = Player(inbox.database, work, holding=True)
     second = Player(inbox.database, work)
     second.wait_until_blocked()

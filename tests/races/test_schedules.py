@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, set_status
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.inbox.publishing.append import lock_inboxes
@@ -147,7 +147,7 @@ def test_retry_after_a_lock_timeout_skips_the_locked_inbox(
 def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(inbox: AgentInbox) -> None:
     agent, admin = (
         inbox.agent,
-        Administrator(inbox.tenant.id, IN_PROCESS, scopes=frozenset(TenantScope)),
+        AdminCaller(inbox.tenant.id, IN_PROCESS, scopes=frozenset(TenantScope)),
     )
     disabling = Player(
         inbox.database,

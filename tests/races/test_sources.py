@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import delete
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
 from restante.models.accounts import GrantedScope
@@ -29,8 +29,8 @@ from tests.races.players import Player, at_once, stop_before
 pytestmark = pytest.mark.servers_only
 
 
-def administer(tenant: Tenant) -> Administrator:
-    return Administrator(tenant.id, IN_PROCESS, frozenset(TenantScope))
+def administer(tenant: Tenant) -> AdminCaller:
+    return AdminCaller(tenant.id, IN_PROCESS, frozenset(TenantScope))
 
 
 def creating(*mailboxes: AgentInbox) -> Callable[[Session], manage.Source]:

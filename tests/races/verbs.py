@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import find_client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.ids import Prefix, decode_id
 from restante.inbox import cancel, retention, timers
@@ -17,7 +17,7 @@ from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
-from restante.inbox.leasing.operator_release import release_leases
+from restante.inbox.leasing.member_release import release_leases
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
@@ -115,20 +115,20 @@ def later(inbox: AgentInbox, seconds: float) -> AgentInbox:
     return inbox.on(database)
 
 
-def operator_releasing(inbox: AgentInbox, *events: Event) -> Work:
+def member_releasing(inbox: AgentInbox, *events: Event) -> Work:
     generations = {event.id: event.generation for event in events}
 
     def work(session: Session) -> list[bytes]:
         agent = find_client(session, inbox.tenant.id, PrincipalKind.AGENT, inbox.agent.public_id)
-        return release_leases(session, _operator(inbox), agent, generations)
+        return release_leases(session, _member(inbox), agent, generations)
 
     return work
 
 
 def delivering_now(inbox: AgentInbox, event_id: bytes, generation: int = 0) -> Work:
-    return lambda session: deliver_now(session, _operator(inbox), event_id, generation)
+    return lambda session: deliver_now(session, _member(inbox), event_id, generation)
 
 
-def _operator(inbox: AgentInbox) -> Administrator:
-    by = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
-    return Administrator(inbox.tenant.id, by, role=Role.OPERATOR)
+def _member(inbox: AgentInbox) -> AdminCaller:
+    by = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
+    return AdminCaller(inbox.tenant.id, by, role=Role.OPERATOR)

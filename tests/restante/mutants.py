@@ -51,9 +51,9 @@ def _changes(node: ast.AST, *, boundaries: bool) -> Iterator[tuple[str, Callable
         for i, value in enumerate(node.values):
             yield f"without `{ast.unparse(value)}`", lambda n, i=i: _remove_operand(n, i)
     if isinstance(node, ast.Compare) and type(node.ops[0]) in OPPOSITE:
-        yield f"turned `{ast.unparse(node)}`", lambda n: _replace_operator(n, OPPOSITE)
+        yield f"turned `{ast.unparse(node)}`", lambda n: _replace_member(n, OPPOSITE)
         if boundaries and type(node.ops[0]) in BOUNDARY:
-            yield f"just off `{ast.unparse(node)}`", lambda n: _replace_operator(n, BOUNDARY)
+            yield f"just off `{ast.unparse(node)}`", lambda n: _replace_member(n, BOUNDARY)
 
 
 def _never(node: Any) -> None:
@@ -64,7 +64,7 @@ def _remove_operand(node: Any, operand: int) -> None:
     node.values[operand] = ast.Constant(value=isinstance(node.op, ast.And))
 
 
-def _replace_operator(node: Any, into: dict[type[ast.cmpop], type[ast.cmpop]]) -> None:
+def _replace_member(node: Any, into: dict[type[ast.cmpop], type[ast.cmpop]]) -> None:
     node.ops[0] = into[type(node.ops[0])]()
 
 

@@ -10,7 +10,7 @@ from tests.restante.test_lifecycle_fence import CASES, NOW
 def is_detected(variant: object) -> bool:
     for lease, generation, reason in CASES:
         try:
-            if variant(lease, generation, NOW) is not reason:  # type: ignore[operator]  # a function
+            if variant(lease, generation, NOW) is not reason:  # type: ignore[member]  # a function
                 return True
         except Exception:  # noqa: BLE001 - a mutant that raises counts as detected
             return True

@@ -26,7 +26,7 @@ from tests.restante import test_combined_features
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.inbox import (
     test_cancel,
-    test_operator_actions,
+    test_member_actions,
     test_ordering_key,
     test_rechecks_under_lock,
     test_reports,
@@ -113,7 +113,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
         test_reject,
         test_reports,
     ),
-    transitions._build_columns: (test_ask, test_release, test_redrive, test_operator_actions),
+    transitions._build_columns: (test_ask, test_release, test_redrive, test_member_actions),
     transitions._advance_keys: (test_ordering_key, test_redrive),
     ordering.advance_keys: (test_ordering_key, test_redrive),
     timers._run_batch: (test_rechecks_under_lock, test_timers),

@@ -13,7 +13,7 @@ from restante_agent.auth.login import log_in
 from restante_agent.auth.store import SavedLogin
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
-from tests.sdk.cli.test_login import Operator
+from tests.sdk.cli.test_login import Member
 from tests.sdk.real_server import PROJECT, Server
 
 _STATE = "Library/Application Support" if sys.platform == "darwin" else ".local/state"
@@ -24,11 +24,11 @@ def get_state_dir(home: Path) -> Path:
 
 
 def log_in_home(
-    server: Server, home: Path, agent_id: str, *actions: str, operator: Operator | None = None
+    server: Server, home: Path, agent_id: str, *actions: str, member: Member | None = None
 ) -> None:
     """Run the device flow for these actions in the project (default: read, claim, publish)."""
     url = server.served.settings["RESTANTE_PUBLIC_URL"]
-    person = operator or Operator(server, server.tenant, f"{uuid4()}@example.com")
+    person = member or Member(server, server.tenant, f"{uuid4()}@example.com")
     exchange = log_in(
         url,
         agent_id,
@@ -40,7 +40,7 @@ def log_in_home(
         random=Random(),
     )
     with (
-        nullcontext() if operator else closing(person.http),
+        nullcontext() if member else closing(person.http),
         closing(Transport(None, time.monotonic, route=find_route(url))) as transport,
     ):
         transport.run(exchange, sleep=lambda _: None)

@@ -15,7 +15,7 @@ from typing import Any
 import httpx2
 import trustme
 
-from restante.accounts.operators import invite_operator
+from restante.accounts.members import create_member
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -159,7 +159,7 @@ class Installation:
 
         tenant_id, self.admin = self.create_tenant("soak")
         self.member = self.database.run(
-            lambda s: invite_operator(s, tenant_id, email=EMAIL, role=Role.TENANT_ADMIN)
+            lambda s: create_member(s, tenant_id, email=EMAIL, role=Role.TENANT_ADMIN)
         )
         self.agents = {
             name: self.admin.create_agent(name, capabilities=["work"] if name in WORKERS else [])

@@ -56,7 +56,7 @@ AGED_COLUMNS = {
     "idempotency_key": "expires_at",
     "inbox_history": "expires_at",
     "oauth_client": "expires_at",
-    "operator_session": "expires_at",
+    "member_session": "expires_at",
     "publication_key": "expires_at",
     "refresh_family": "expires_at",
     "refresh_token": "expires_at",

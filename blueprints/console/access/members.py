@@ -1,4 +1,4 @@
-"""The tenant's members (operators), with their roles, passkeys and sessions."""
+"""The tenant's members (members), with their roles, passkeys and sessions."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from blueprints.console.common.forms import FormError, field_errors, previous_re
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.login import members
-from restante.auth.login.links import OperatorDisabled
+from restante.auth.login.links import MemberDisabled
 from restante.auth.login.sessions import LoginMethod, accepts_method
 from restante.errors import ValidationFailed
 from restante.permissions.roles import RULES, Permission, Role, role_allows
@@ -39,7 +39,7 @@ ROLE_DESCRIPTIONS = {
 
 
 @blueprint.get("/members")
-@permission_required(Permission.OPERATORS_READ)
+@permission_required(Permission.MEMBERS_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of members, sorted by email address."""
     page = members.list_members(
@@ -54,123 +54,121 @@ def index(session: Session) -> ResponseReturnValue:
 
 
 @blueprint.get("/members/invite")
-@permission_required(Permission.OPERATORS_WRITE)
+@permission_required(Permission.MEMBERS_WRITE)
 def new(session: Session) -> Response:
     """Show the invitation form."""
     return _render_form()
 
 
 @blueprint.post("/members/invite")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Invite member")
+@permission_required(Permission.MEMBERS_WRITE, sudo_label="Invite member")
 def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
-        operator, secret = members.invite_member(
-            session, current_user.admin, email=email, role=role
-        )
+        member, secret = members.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
         return _render_form(FormError(errors=field_errors(error)))
-    return _render_link(session, operator, secret)
+    return _render_link(session, member, secret)
 
 
-@blueprint.get("/members/<operator_id>")
-@permission_required(Permission.OPERATORS_READ)
-def show(session: Session, operator_id: str) -> Response:
+@blueprint.get("/members/<member_id>")
+@permission_required(Permission.MEMBERS_READ)
+def show(session: Session, member_id: str) -> Response:
     """Show a member's permissions, sessions and approved device logins."""
-    return _render_member(session, operator_id)
+    return _render_member(session, member_id)
 
 
-@blueprint.post("/members/<operator_id>/invitation")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Create new invitation link")
-def reinvite(session: Session, operator_id: str) -> ResponseReturnValue:
+@blueprint.post("/members/<member_id>/invitation")
+@permission_required(Permission.MEMBERS_WRITE, sudo_label="Create new invitation link")
+def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
     """Replace the invitation link of a member who has never signed in."""
-    operator, secret = members.reinvite_member(session, current_user.admin, operator_id)
-    return _render_link(session, operator, secret)
+    member, secret = members.reinvite_member(session, current_user.admin, member_id)
+    return _render_link(session, member, secret)
 
 
-@blueprint.post("/members/<operator_id>/recovery")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Create recovery link")
-def create_recovery_link(session: Session, operator_id: str) -> ResponseReturnValue:
+@blueprint.post("/members/<member_id>/recovery")
+@permission_required(Permission.MEMBERS_WRITE, sudo_label="Create recovery link")
+def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValue:
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
-        return _render_member(session, operator_id, FormError(RECOVERY_UNAVAILABLE, status=409))
-    members.read_member(session, current_user.admin, operator_id)
+        return _render_member(session, member_id, FormError(RECOVERY_UNAVAILABLE, status=409))
+    members.read_member(session, current_user.admin, member_id)
     if previous_result(session) is not None:
-        return _render_member(session, operator_id, FormError(ALREADY_CREATED, status=409))
+        return _render_member(session, member_id, FormError(ALREADY_CREATED, status=409))
     try:
-        operator, secret = members.create_recovery_link(session, current_user.admin, operator_id)
-    except OperatorDisabled as error:
-        return _render_member(session, operator_id, FormError(error.detail, status=409))
-    save_result(session, operator.id)
-    return _render_link(session, operator, secret, is_recovery=True)
+        member, secret = members.create_recovery_link(session, current_user.admin, member_id)
+    except MemberDisabled as error:
+        return _render_member(session, member_id, FormError(error.detail, status=409))
+    save_result(session, member.id)
+    return _render_link(session, member, secret, is_recovery=True)
 
 
-@blueprint.post("/members/<operator_id>/passkeys/revoke")
-@permission_required(Permission.OPERATORS_DISABLE)
-def revoke_passkeys(session: Session, operator_id: str) -> Response:
+@blueprint.post("/members/<member_id>/passkeys/revoke")
+@permission_required(Permission.MEMBERS_DISABLE)
+def revoke_passkeys(session: Session, member_id: str) -> Response:
     """Remove all of a member's passkeys, and end their sessions."""
-    members.revoke_member_passkeys(session, current_user.admin, operator_id)
-    return _redirect_to_member(operator_id)
+    members.revoke_member_passkeys(session, current_user.admin, member_id)
+    return _redirect_to_member(member_id)
 
 
-@blueprint.post("/members/<operator_id>/role")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Change role")
-def set_role(session: Session, operator_id: str) -> Response:
+@blueprint.post("/members/<member_id>/role")
+@permission_required(Permission.MEMBERS_WRITE, sudo_label="Change role")
+def set_role(session: Session, member_id: str) -> Response:
     """Change a member's role."""
     role = request.form.get("role", "")
     try:
-        members.set_member_role(session, current_user.admin, operator_id, role)
+        members.set_member_role(session, current_user.admin, member_id, role)
     except ValidationFailed as error:
-        return _render_member(session, operator_id, FormError(field_errors(error)["role"]))
-    except members.LastAdministrator as error:
-        return _render_member(session, operator_id, FormError(error.detail, status=409))
-    return _redirect_to_member(operator_id)
+        return _render_member(session, member_id, FormError(field_errors(error)["role"]))
+    except members.LastAdmin as error:
+        return _render_member(session, member_id, FormError(error.detail, status=409))
+    return _redirect_to_member(member_id)
 
 
-@blueprint.post("/members/<operator_id>/disable")
-@permission_required(Permission.OPERATORS_DISABLE)
-def disable(session: Session, operator_id: str) -> Response:
+@blueprint.post("/members/<member_id>/disable")
+@permission_required(Permission.MEMBERS_DISABLE)
+def disable(session: Session, member_id: str) -> Response:
     """Disable a member and end their sessions."""
     try:
-        members.disable_member(session, current_user.admin, operator_id)
-    except members.LastAdministrator as error:
-        return _render_member(session, operator_id, FormError(error.detail, status=409))
+        members.disable_member(session, current_user.admin, member_id)
+    except members.LastAdmin as error:
+        return _render_member(session, member_id, FormError(error.detail, status=409))
     if request.form.get("revoke_logins") == "yes":
-        members.revoke_logins_approved_by(session, current_user.admin, operator_id)
-    return _redirect_to_member(operator_id)
+        members.revoke_logins_approved_by(session, current_user.admin, member_id)
+    return _redirect_to_member(member_id)
 
 
-@blueprint.post("/members/<operator_id>/logins/revoke")
-@permission_required(Permission.OPERATORS_DISABLE)
-def revoke_logins(session: Session, operator_id: str) -> Response:
+@blueprint.post("/members/<member_id>/logins/revoke")
+@permission_required(Permission.MEMBERS_DISABLE)
+def revoke_logins(session: Session, member_id: str) -> Response:
     """Revoke all device logins that the member approved."""
-    members.revoke_logins_approved_by(session, current_user.admin, operator_id)
-    return _redirect_to_member(operator_id)
+    members.revoke_logins_approved_by(session, current_user.admin, member_id)
+    return _redirect_to_member(member_id)
 
 
-@blueprint.post("/members/<operator_id>/enable")
-@permission_required(Permission.OPERATORS_WRITE, sudo_label="Enable member")
-def enable(session: Session, operator_id: str) -> Response:
+@blueprint.post("/members/<member_id>/enable")
+@permission_required(Permission.MEMBERS_WRITE, sudo_label="Enable member")
+def enable(session: Session, member_id: str) -> Response:
     """Enable a disabled member."""
-    members.enable_member(session, current_user.admin, operator_id)
-    return _redirect_to_member(operator_id)
+    members.enable_member(session, current_user.admin, member_id)
+    return _redirect_to_member(member_id)
 
 
-@blueprint.post("/members/<operator_id>/sessions/end")
-@permission_required(Permission.OPERATORS_DISABLE)
-def end_sessions(session: Session, operator_id: str) -> Response:
+@blueprint.post("/members/<member_id>/sessions/end")
+@permission_required(Permission.MEMBERS_DISABLE)
+def end_sessions(session: Session, member_id: str) -> Response:
     """End all of a member's sessions."""
-    members.end_member_sessions(session, current_user.admin, operator_id)
-    return _redirect_to_member(operator_id)
+    members.end_member_sessions(session, current_user.admin, member_id)
+    return _redirect_to_member(member_id)
 
 
-@blueprint.post("/members/<operator_id>/sessions/<session_id>/end")
-@permission_required(Permission.OPERATORS_DISABLE)
-def end_session(session: Session, operator_id: str, session_id: str) -> Response:
+@blueprint.post("/members/<member_id>/sessions/<session_id>/end")
+@permission_required(Permission.MEMBERS_DISABLE)
+def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
-    members.end_member_session(session, current_user.admin, operator_id, session_id)
-    return _redirect_to_member(operator_id)
+    members.end_member_session(session, current_user.admin, member_id, session_id)
+    return _redirect_to_member(member_id)
 
 
 def _describe_permissions(role: Role) -> list[str]:
@@ -179,8 +177,8 @@ def _describe_permissions(role: Role) -> list[str]:
     return [description.partition(" (a service ")[0] for description in descriptions]
 
 
-def _redirect_to_member(operator_id: str) -> Response:
-    return redirect(url_for(".show", operator_id=operator_id), 303)
+def _redirect_to_member(member_id: str) -> Response:
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 def _roles_come_from_groups() -> bool:
@@ -200,21 +198,21 @@ def _render_form(error: FormError | None = None) -> Response:
 
 
 def _render_link(
-    session: Session, operator: Operator, secret: str, *, is_recovery: bool = False
+    session: Session, member: Member, secret: str, *, is_recovery: bool = False
 ) -> ResponseReturnValue:
     return render_template(
         "console/access/member_link.html",
-        operator=operator,
+        member=member,
         is_recovery=is_recovery,
         signs_in=accepts_method(session, LoginMethod.CONSOLE_LINK),
         url=app_state().settings.public_url + url_for("console.sign_in.confirm", secret=secret),
     )
 
 
-def _render_member(session: Session, operator_id: str, error: FormError | None = None) -> Response:
+def _render_member(session: Session, member_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
-    member = members.read_member(session, admin, operator_id)
-    allowed = _describe_permissions(member.operator.role)
+    member = members.read_member(session, admin, member_id)
+    allowed = _describe_permissions(member.member.role)
     logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
     return render_form(
         "console/access/member.html",
@@ -225,10 +223,10 @@ def _render_member(session: Session, operator_id: str, error: FormError | None =
         can_recover=accepts_method(session, LoginMethod.CONSOLE_LINK),
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
-        may_approve=role_allows(member.operator.role, Permission.DEVICES_APPROVE),
+        may_approve=role_allows(member.member.role, Permission.DEVICES_APPROVE),
         role_descriptions=ROLE_DESCRIPTIONS,
         roles_from_groups=_roles_come_from_groups(),
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
-        last_admin=members.is_last_administrator(session, admin, member.operator),
+        last_admin=members.is_last_admin(session, admin, member.member),
     )

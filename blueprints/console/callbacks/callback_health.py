@@ -101,7 +101,7 @@ class HealthLine:
 
     Attributes:
         tone: `red`, `amber`, `green` or empty.
-        text: The words after the label. They can contain an operator's reason, which is untrusted.
+        text: The words after the label. They can contain a member's reason, which is untrusted.
     """
 
     label: str

@@ -10,7 +10,7 @@ from blueprints.console.common.edit_form import FINGERPRINT_PREFIX, EditForm
 from blueprints.console.common.responses import referring_page
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import SELECTION_FIELDS
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import SignedIn
 
@@ -34,7 +34,7 @@ _TRIAGE_FIELDS = frozenset({"why", "way", "force"})
 
 
 def save_form(
-    session: Session, owner: SignedIn | Operator, form: type[EditForm] | None
+    session: Session, owner: SignedIn | Member, form: type[EditForm] | None
 ) -> str | None:
     """Save the submitted form, and return the draft's id. Return None if it may hold a secret.
 
@@ -55,7 +55,7 @@ def save_triage_form(session: Session, **extra: str) -> str:
     return save_draft(session, current_user, Draft(_TRIAGE_DRAFT, None, (*fields, *extra.items())))
 
 
-def save_interrupted_triage(session: Session, operator: Operator) -> str | None:
+def save_interrupted_triage(session: Session, member: Member) -> str | None:
     """Save a triage form's input and selection after the session has expired.
 
     Returns:
@@ -70,7 +70,7 @@ def save_interrupted_triage(session: Session, operator: Operator) -> str | None:
         if name in _TRIAGE_FIELDS or name in SELECTION_FIELDS
         for value in values
     ]
-    draft_id = save_draft(session, operator, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
+    draft_id = save_draft(session, member, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
     return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 
 

@@ -4,7 +4,7 @@ A field only converts between text and a value. The engine validates the values,
 checks the CSRF token.
 
 A form also carries a fingerprint (a hash) of each value that it showed. Saving applies only the
-fields that the operator edited, and fails if someone else has changed one of those since.
+fields that the member edited, and fails if someone else has changed one of those since.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class EditField(Field):
         self.optional = optional
 
     def parse(self, text: str) -> Any:
-        """Return the value for the engine, or raise ValueError with a message for the operator."""
+        """Return the value for the engine, or raise ValueError with a message for the member."""
         return text
 
     def format(self, value: Any) -> str:

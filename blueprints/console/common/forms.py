@@ -97,7 +97,7 @@ def create_once(session: Session, create: Callable[[], bytes]) -> bytes:
 def save_result(session: Session, created_id: bytes) -> None:
     """Record the id that this form created, for `previous_result`."""
     if key := _form_key():
-        store_result(session, current_user.operator, key, [created_id.hex(), _hash_form()])
+        store_result(session, current_user.member, key, [created_id.hex(), _hash_form()])
 
 
 def previous_result(session: Session) -> bytes | None:
@@ -112,7 +112,7 @@ def previous_result(session: Session) -> bytes | None:
         return None
     # Hash only the path, so that a rejected form can be corrected and sent with the same key.
     stored = replay_or_reserve(
-        session, current_user.operator, key, request_hash("POST", request.path, b"")
+        session, current_user.member, key, request_hash("POST", request.path, b"")
     )
     if stored is None:
         return None

@@ -24,10 +24,10 @@ from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_c
 from blueprints.console.common.drafts import save_form, save_interrupted_triage
 from blueprints.console.common.edit_form import EditForm
 from blueprints.console.common.user import current_user, forget_user, reload_user
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
-from restante.auth.login.sessions import find_timed_out_operator
+from restante.auth.login.sessions import find_timed_out_member
 from restante.errors import NotFound, RestanteError
 from restante.permissions.roles import (
     RULES,
@@ -68,7 +68,7 @@ class SignedOut(CsrfFailed):
 
 @dataclass(frozen=True, slots=True)
 class SudoForm:
-    """A form that is saved while the operator re-authenticates.
+    """A form that is saved while the member re-authenticates.
 
     Attributes:
         label: The text of the button that finally submits the form.
@@ -92,7 +92,7 @@ def permission_required(
     own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
 ) -> Callable[[View], View]:
-    """Require a signed-in operator, and run the view in one transaction on `db.session`.
+    """Require a signed-in member, and run the view in one transaction on `db.session`.
 
     The view receives the database session, then the URL's variables. `current_user` is loaded in the
     same transaction, and again if the transaction is retried. An exception, including `abort`, rolls
@@ -100,9 +100,9 @@ def permission_required(
     leads to re-authentication.
 
     Args:
-        permission: The permission that the operator's role must include. Some permissions also
+        permission: The permission that the member's role must include. Some permissions also
             require sudo mode, which is a recent re-authentication.
-        sudo_label: Require sudo mode, and save the form while the operator re-authenticates. The
+        sudo_label: Require sudo mode, and save the form while the member re-authenticates. The
             label is the text of the button that then submits the form.
         draft_label: Like `sudo_label`, but do not require sudo mode. The form is saved if the
             session has expired, or if the view raises `SudoRequired`.
@@ -149,7 +149,7 @@ def permission_required(
 
 
 def login_required(view: View) -> View:
-    """Require a signed-in operator of any role. See `permission_required`."""
+    """Require a signed-in member of any role. See `permission_required`."""
     return permission_required(None)(view)
 
 
@@ -159,7 +159,7 @@ def _record_denial(session: Session, error: RestanteError) -> None:
     target, reason = (
         (public_id[1], f"{error.detail} ({path})") if public_id else (path, error.detail)
     )
-    tenant_id, audit = current_user.operator.tenant_id, current_user.origin
+    tenant_id, audit = current_user.member.tenant_id, current_user.origin
     record_refusal(session, tenant_id, audit, Action.REQUEST_REFUSE, target, reason=reason)
 
 
@@ -257,18 +257,18 @@ def _save_sudo_form(session: Session) -> str | None:
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
     session = db.session()
-    operator = find_timed_out_operator(session, read_cookie(request, SESSION_COOKIE) or "")
-    next_url = None if operator is None else _save_interrupted_form(session, operator)
+    member = find_timed_out_member(session, read_cookie(request, SESSION_COOKIE) or "")
+    next_url = None if member is None else _save_interrupted_form(session, member)
     return _redirect_to_sign_in(next_url)
 
 
-def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
+def _save_interrupted_form(session: Session, member: Member) -> str | None:
     """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
     if submitted := _find_submitted_sudo_form():
-        draft_id = save_form(session, operator, submitted.form)
+        draft_id = save_form(session, member, submitted.form)
         return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
     if request.method == "POST" or responses.safe_next_url(request.full_path) is None:
-        return save_interrupted_triage(session, operator)
+        return save_interrupted_triage(session, member)
     return None
 
 

@@ -46,7 +46,7 @@ _THEME_COOKIE_LIFETIME = timedelta(days=365)
 
 @dataclass(frozen=True, slots=True)
 class NavItem:
-    """A navigation link, shown to operators who have the permission."""
+    """A navigation link, shown to members who have the permission."""
 
     name: str
     """The name of the blueprint whose `index` view the link opens."""
@@ -88,7 +88,7 @@ NAV_ITEMS = (
     NavItem("rooms", "Rooms", Permission.EVENTS_READ, key="r"),
     NavItem("projects", "Projects", Permission.AGENTS_READ, group="Tenant"),
     NavItem("services", "Services", Permission.AGENTS_READ, group="Tenant"),
-    NavItem("members", "Members", Permission.OPERATORS_READ, group="Tenant"),
+    NavItem("members", "Members", Permission.MEMBERS_READ, group="Tenant"),
     NavItem("settings", "Settings", Permission.SETTINGS_WRITE, group="Tenant"),
     NavItem("audit", "Audit log", Permission.AUDIT_READ, group="Tenant"),
     NavItem("platform", "Platform", Permission.TENANTS_READ, group="Server"),
@@ -149,12 +149,12 @@ def _load_layout(session: Session) -> dict[str, Any]:
 
 
 def _should_suggest_passkey(session: Session) -> bool:
-    """Return whether the operator has no passkey, and can still create one without a new link."""
+    """Return whether the member has no passkey, and can still create one without a new link."""
     return (
         current_user.method is LoginMethod.LINK
         and current_user.in_sudo_mode
         and not is_local_demo()
-        and needs_passkey(session, current_user.operator)
+        and needs_passkey(session, current_user.member)
     )
 
 
@@ -180,7 +180,7 @@ def load_badges(session: Session) -> dict[str, Any]:
         "badges": {
             "quarantine": Badge(quarantined, COUNT_CAP, "event" if quarantined == 1 else "events"),
             "questions": Badge(
-                count_open(session, current_user.operator), QUESTION_COUNT_CAP, "open"
+                count_open(session, current_user.member), QUESTION_COUNT_CAP, "open"
             ),
             "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "pending approval"),
             "assignments": Badge(

@@ -1,4 +1,4 @@
-"""Look up names, projects and agents in the signed-in operator's tenant."""
+"""Look up names, projects and agents in the signed-in member's tenant."""
 
 from __future__ import annotations
 

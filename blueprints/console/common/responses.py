@@ -32,7 +32,7 @@ SECURITY_HEADERS = {
     "Cross-Origin-Opener-Policy": "same-origin",
     # With `no-referrer`, browsers would send `Origin: null` with our own forms (Fetch, section 3.2).
     "Referrer-Policy": "same-origin",
-    # A cache must not confuse an htmx fragment with a page, or one operator's page with another's.
+    # A cache must not confuse an htmx fragment with a page, or one member's page with another's.
     "Vary": "HX-Request, Cookie",
     "X-Frame-Options": "DENY",
 }
@@ -129,12 +129,12 @@ def redirect_back() -> Response:
 
 
 def home_url() -> str:
-    """Return the URL of the page that operators see first."""
+    """Return the URL of the page that members see first."""
     return url_for("console.overview.index")
 
 
 def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) -> str | None:
-    """Return the URL if it is a console page for signed-in operators, and None otherwise."""
+    """Return the URL if it is a console page for signed-in members, and None otherwise."""
     if not url or len(url) > max_length:
         return None
     path, _, query = url.partition("?")

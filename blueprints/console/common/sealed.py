@@ -1,4 +1,4 @@
-"""Carry text from a POST to the page that it redirects to, encrypted for the operator's session.
+"""Carry text from a POST to the page that it redirects to, encrypted for the member's session.
 
 A browser cannot go back to the response of a POST, so forms redirect. Sealed text is safe in a URL
 or a cookie: only this session can use it, for one purpose and for a limited time.

@@ -1,7 +1,7 @@
-"""The signed-in operator, as Flask-Login's `current_user`.
+"""The signed-in member, as Flask-Login's `current_user`.
 
 The user comes from the session row that the session cookie names. Flask's own cookie session and
-Flask-Login's "remember me" cookie are not used, so deleting the row signs the operator out at once.
+Flask-Login's "remember me" cookie are not used, so deleting the row signs the member out at once.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from flask import Request, current_app, g, request
 from blueprints.api_common.admission import forget_client, remember_client
 from blueprints.api_common.call import request_id
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
 from restante.permissions.roles import Permission, role_allows
@@ -22,13 +22,13 @@ from restante_server.config import is_loopback
 from restante_server.extensions import app_state, db, login_manager
 
 PLATFORM_ID = b"\0" * 16
-"""The stand-in tenant id for platform operators, who belong to no tenant."""
+"""The stand-in tenant id for platform members, who belong to no tenant."""
 _PROXY_HEADERS = ("forwarded", "via", "x-forwarded-", "x-real-ip")
 """The beginnings of the names of the headers that proxies add."""
 
 
 class ConsoleUser(SignedIn):
-    """An operator's session, with the attributes that Flask-Login expects of a user."""
+    """A member's session, with the attributes that Flask-Login expects of a user."""
 
     __slots__ = ()
 
@@ -37,22 +37,22 @@ class ConsoleUser(SignedIn):
     is_anonymous = False
 
     def get_id(self) -> str:
-        """Return the operator's id, as Flask-Login's user protocol requires."""
-        return self.operator.id.hex()
+        """Return the member's id, as Flask-Login's user protocol requires."""
+        return self.member.id.hex()
 
     def can(self, permission: Permission) -> bool:
-        """Return whether the operator's role includes the permission."""
-        return role_allows(self.operator.role, permission)
+        """Return whether the member's role includes the permission."""
+        return role_allows(self.member.role, permission)
 
     @property
     def origin(self) -> AuditContext:
-        """The operator, IP address and request id, for the audit log."""
-        return AuditContext(self.operator.actor, request.remote_addr, request_id(request))
+        """The member, IP address and request id, for the audit log."""
+        return AuditContext(self.member.actor, request.remote_addr, request_id(request))
 
     @property
-    def admin(self) -> Administrator:
-        """The operator in the form that the engine's administrative functions take."""
-        return Administrator.from_operator(self.operator, self.origin, sudo=self.in_sudo_mode)
+    def admin(self) -> AdminCaller:
+        """The member in the form that the engine's administrative functions take."""
+        return AdminCaller.from_member(self.member, self.origin, sudo=self.in_sudo_mode)
 
 
 current_user: ConsoleUser = flask_login.current_user
@@ -107,7 +107,7 @@ def _load_user(http_request: Request) -> ConsoleUser | None:
     if login is None:
         forget_client()
         return None
-    remember_client(login.operator.tenant_id or PLATFORM_ID, login.operator.id)
+    remember_client(login.member.tenant_id or PLATFORM_ID, login.member.id)
     if is_local_demo():
         login = replace(login, in_sudo_mode=True)
     return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})

@@ -47,7 +47,7 @@ REMOVAL_COUNT_CAP = 50
 
 @dataclass(frozen=True, slots=True)
 class Tab:
-    """A tab on an agent's page, shown to operators who have the permission."""
+    """A tab on an agent's page, shown to members who have the permission."""
 
     name: str
     title: str

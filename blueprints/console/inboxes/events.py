@@ -21,7 +21,7 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused
 from restante.ids import Prefix, decode_id
-from restante.inbox.cancel import cancel_as_administrator
+from restante.inbox.cancel import cancel_as_admin
 from restante.inbox.event_chain import load_chain
 from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.lifecycle import FINAL_STATUSES, Status
@@ -98,7 +98,7 @@ def show_payload(session: Session, event_id: str) -> Response:
 @blueprint.post("/events/<event_id>/raw")
 @permission_required(Permission.EVENTS_READ)
 def download(session: Session, event_id: str) -> Response:
-    """Return the exact payload as a file. The operator must be allowed to see it unredacted."""
+    """Return the exact payload as a file. The member must be allowed to see it unredacted."""
     payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     if payload is None:
         raise NotFound
@@ -112,7 +112,7 @@ def cancel(session: Session, event_id: str) -> Response:
     if error := check_reason():
         return _render_event(session, event_id, FormError(error))
     try:
-        cancel_as_administrator(
+        cancel_as_admin(
             session, current_user.admin, decode_id(Prefix.EVENT, event_id), read_reason()
         )
     except EventFinal as exc:
@@ -155,7 +155,7 @@ def _render_event(
     thread, has_more = load_thread(session, admin, event.conversation_id, limit=MAX_THREAD_EVENTS)
     unredacted = not load_redacted_paths(session, admin)
     questions = list_questions(session, admin, event)
-    audit = partial(audit_reads, session, current_user.operator, current_user.origin)
+    audit = partial(audit_reads, session, current_user.member, current_user.origin)
     if unredacted:
         audit([item.event.event_id for item in questions], reason="question preview", once=True)
     else:
@@ -207,7 +207,7 @@ def _render_event(
         unredacted=unredacted,
         may_answer=event.status is Status.PENDING
         and is_answerer(
-            session, current_user.operator.id, decode_id(Prefix.AGENT, event.recipient_id)
+            session, current_user.member.id, decode_id(Prefix.AGENT, event.recipient_id)
         ),
         answer=load_answer(session, raw_id) if raw_id and event.result_bytes else None,
         may_send_again=current_user.can(Permission.EVENTS_SEND)

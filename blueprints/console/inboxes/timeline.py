@@ -144,7 +144,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         icon="publish",
         title="Published",
         at=event.created_at,
-        actor=producer["id"] if producer["kind"] == "operator" else producer["name"],
+        actor=producer["id"] if producer["kind"] == "member" else producer["name"],
     )
     if event.available_at - event.created_at > timedelta(seconds=1):
         yield TimelineEntry(icon="scheduled", title="Became available", at=event.available_at)

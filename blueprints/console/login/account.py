@@ -1,4 +1,4 @@
-"""The operator's own account: passkeys, notifications and sessions."""
+"""The member's own account: passkeys, notifications and sessions."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ blueprint = Blueprint("account", __name__)
 @blueprint.get("/account")
 @login_required
 def index(session: Session) -> ResponseReturnValue:
-    """List the operator's passkeys and sessions. `?rename=` opens the form for one passkey."""
+    """List the member's passkeys and sessions. `?rename=` opens the form for one passkey."""
     return render_account(session, renaming=request.args.get("rename"))
 
 
 @blueprint.post("/account/device-link")
 @permission_required(None, sudo_label="Show QR code")
 def create_link(session: Session) -> Response:
-    """Create a link that signs the operator in on another device, and show it once."""
+    """Create a link that signs the member in on another device, and show it once."""
     secret = create_device_link(session, current_user, current_user.origin)
     url = url_for(".index", new="link", _anchor="other-device")
     return redirect_with_secret(session, url, secret)
@@ -44,17 +44,17 @@ def create_link(session: Session) -> Response:
 @blueprint.post("/account/sessions/<session_id>/revoke")
 @login_required
 def revoke(session: Session, session_id: str) -> Response:
-    """End one of the operator's own sessions."""
-    revoke_session(session, current_user.operator, session_id, audit=current_user.origin)
+    """End one of the member's own sessions."""
+    revoke_session(session, current_user.member, session_id, audit=current_user.origin)
     return redirect(url_for(".index"), 303)
 
 
 @blueprint.post("/account/sessions/revoke-others")
 @login_required
 def revoke_other_sessions(session: Session) -> Response:
-    """End all of the operator's sessions except the current one."""
+    """End all of the member's sessions except the current one."""
     revoke_all_sessions(
-        session, current_user.operator, except_id=current_user.session_id, audit=current_user.origin
+        session, current_user.member, except_id=current_user.session_id, audit=current_user.origin
     )
     return redirect(url_for(".index"), 303)
 
@@ -63,7 +63,7 @@ def render_account(
     session: Session, error: FormError | None = None, *, renaming: str | None = None
 ) -> Response:
     """Render the account page. `renaming` is the id of the passkey that `error` is about."""
-    sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
+    sessions, party = list_sessions(session, current_user.member.id), app_state().relying_party
     origin, secret = app_state().settings.public_url, take_secret(session)
     link = secret and origin + url_for("console.sign_in.confirm", secret=secret)
     return render_form(
@@ -72,12 +72,12 @@ def render_account(
         qr_code=link and _draw_qr_code(link),
         is_local=is_loopback(urlsplit(origin).hostname or ""),
         has_provider=app_state().oidc_flow is not None,
-        passkeys=list_passkeys(session, current_user.operator),
+        passkeys=list_passkeys(session, current_user.member),
         rp_id=party and party.id,
         renaming=renaming,
         max_name_length=MAX_NAME_LENGTH,
         error=error,
-        channel=find_channel(session, current_user.operator.id),
+        channel=find_channel(session, current_user.member.id),
         # The sort is stable, so the other sessions keep their order.
         sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
     )

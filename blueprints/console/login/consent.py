@@ -1,6 +1,6 @@
 """Browser logins of MCP and A2A clients: GET /oauth/authorize and its consent page.
 
-A request is too long for the `next` parameter, so it waits in a cookie while the operator signs in.
+A request is too long for the `next` parameter, so it waits in a cookie while the member signs in.
 Once it is validated, it is saved as a draft. The consent form names only that draft, so the request
 that is approved is always the one that was shown.
 """
@@ -57,7 +57,7 @@ Parameters = MultiDict[str, str]
 
 @dataclass(frozen=True, slots=True)
 class _PendingLogin:
-    """A validated request that waits for the operator's decision."""
+    """A validated request that waits for the member's decision."""
 
     draft_id: str
     parameters: Parameters
@@ -109,7 +109,7 @@ def _find_sign_in_url(session: Session) -> str | None:
     login = None if token is None else resume_session(session, token, extend=False)
     if login is None:
         return responses.sign_in_url(resume_url)
-    if role_allows(login.operator.role, Permission.DEVICES_APPROVE) and not (
+    if role_allows(login.member.role, Permission.DEVICES_APPROVE) and not (
         login.in_sudo_mode or is_local_demo()
     ):
         return responses.url_with_next("console.sudo.new", resume_url)
@@ -133,7 +133,7 @@ def _start() -> Response:
 @blueprint.get("/consent")
 @permission_required(Permission.DEVICES_APPROVE, own_transactions=True)
 def resume() -> ResponseReturnValue:
-    """Continue with the request that waited while the operator signed in.
+    """Continue with the request that waited while the member signed in.
 
     An error is never redirected from here, because the sign-in form's CSP would block that.
     """
@@ -150,7 +150,7 @@ def resume() -> ResponseReturnValue:
 @blueprint.get("/consent/<draft_id>")
 @permission_required(Permission.DEVICES_APPROVE)
 def show(session: Session, draft_id: str) -> ResponseReturnValue:
-    """Ask the operator to choose an agent, unless `agent` names the one that they just created."""
+    """Ask the member to choose an agent, unless `agent` names the one that they just created."""
     pending = _load_request(session, draft_id)
     return _render_expired() if pending is None else _render_consent(session, pending)
 
@@ -158,7 +158,7 @@ def show(session: Session, draft_id: str) -> ResponseReturnValue:
 @blueprint.post("/consent/<draft_id>")
 @permission_required(Permission.DEVICES_APPROVE)
 def decide(session: Session, draft_id: str) -> ResponseReturnValue:
-    """Send the operator's decision to the client. Without a decision, show the next step."""
+    """Send the member's decision to the client. Without a decision, show the next step."""
     pending, decision = _load_request(session, draft_id), request.form.get("decision")
     if pending is None:
         return _render_expired()
@@ -171,7 +171,7 @@ def decide(session: Session, draft_id: str) -> ResponseReturnValue:
                 session,
                 current_user.admin,
                 pending.request,
-                operator_id=current_user.operator.id,
+                member_id=current_user.member.id,
                 principal_id=_chosen_agent_id(),
                 scopes=request.form.getlist("scope"),
             )
@@ -214,7 +214,7 @@ def _save_request(parameters: Parameters, client: login_clients.LoginClient) -> 
     login = authorization_code.read_authorization_request(parameters, client)
     query = urlencode(list(parameters.items(multi=True)))
     draft = Draft(authorization_code.PATH, None, (("query", query),))
-    draft_id = app_state().database.run(lambda s: save_draft(s, current_user.operator, draft))
+    draft_id = app_state().database.run(lambda s: save_draft(s, current_user.member, draft))
     return _PendingLogin(draft_id, parameters, login)
 
 

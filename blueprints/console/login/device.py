@@ -1,6 +1,6 @@
 """Approval of device logins (RFC 8628).
 
-A link with a code shows the request, but never approves it. Against phishing, the operator must
+A link with a code shows the request, but never approves it. Against phishing, the member must
 confirm that the device shows the same code (sections 3.3.1 and 5.4).
 """
 
@@ -91,21 +91,21 @@ def approve(session: Session) -> ResponseReturnValue:
 def deny(session: Session) -> ResponseReturnValue:
     """Deny the device login."""
     device = deny_device(
-        session, current_user.operator, user_code=_user_code(), audit=current_user.origin
+        session, current_user.member, user_code=_user_code(), audit=current_user.origin
     )
     return _render_decision(device)
 
 
 def _find_device(session: Session) -> DeviceRequest | None:
     """Look up the code. A wrong code counts towards the rate limit, also in a link."""
-    operator, audit = current_user.operator, current_user.origin
-    return find_device_request(session, _user_code(), operator=operator, audit=audit)
+    member, audit = current_user.member, current_user.origin
+    return find_device_request(session, _user_code(), member=member, audit=audit)
 
 
 def _approve_as(session: Session, agent_id: bytes | None) -> ResponseReturnValue:
     device = approve_device(
         session,
-        current_user.operator,
+        current_user.member,
         user_code=_user_code(),
         principal_id=agent_id,
         scopes=_selected_scopes(),
@@ -133,7 +133,7 @@ def _create_and_approve(session: Session, device: DeviceRequest) -> ResponseRetu
 def _render_review(
     session: Session, device: DeviceRequest | None, error: FormError | None = None
 ) -> ResponseReturnValue:
-    """Render the approval form, or first the list of agents if the operator has to choose one."""
+    """Render the approval form, or first the list of agents if the member has to choose one."""
     if device is None or device.decided:
         return _render_decision(device)
     tenant_id, agent = current_user.admin.tenant_id, device.principal_id

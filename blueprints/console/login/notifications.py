@@ -31,7 +31,7 @@ def save(session: Session) -> ResponseReturnValue:
     try:
         save_channel(
             session,
-            current_user.operator,
+            current_user.member,
             message_format=request.form.get("format", ""),
             url=request.form.get("url", "").strip(),
             token=request.form.get("token", "").strip(),
@@ -48,7 +48,7 @@ def save(session: Session) -> ResponseReturnValue:
 @permission_required(Permission.EVENTS_READ, own_transactions=True)
 def send_test() -> ResponseReturnValue:
     """Send a test message, and show the result."""
-    state, member, started = app_state(), current_user.operator, time.monotonic()
+    state, member, started = app_state(), current_user.member, time.monotonic()
     notifier = make_member_notifier(state.database, state.settings, state.egress)
     try:
         with state.challenger.acquire_slot(member.tenant_id or member.id, member.id):
@@ -66,7 +66,7 @@ def send_test() -> ResponseReturnValue:
 @permission_required(Permission.EVENTS_READ)
 def turn_off(session: Session) -> Response:
     """Delete the URL and the token."""
-    delete_channel(session, current_user.operator, audit=current_user.origin)
+    delete_channel(session, current_user.member, audit=current_user.origin)
     return _redirect_to_account()
 
 

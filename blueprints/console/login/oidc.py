@@ -62,13 +62,13 @@ def callback() -> Response:
         return _render_failure(result, flow)
     response = redirect(
         url_for("console.sign_in.choose_tenant")
-        if result.has_multiple_operators
+        if result.has_multiple_members
         else result.return_path,
         303,
     )
     cookies.set_cookie(response, cookies.SESSION_COOKIE, result.token)
     cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
-    if not result.has_multiple_operators:
+    if not result.has_multiple_members:
         cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response
 
@@ -95,7 +95,7 @@ def redirect_to_provider(
 
 
 def _render_failure(failure: oidc_users.LoginFailed, flow: OidcFlow) -> Response:
-    """Show why the sign-in failed, without revealing anything about tenants or other operators."""
+    """Show why the sign-in failed, without revealing anything about tenants or other members."""
     page = _FAILURE_PAGES[failure.reason]
     is_about_account = failure.reason in _ACCOUNT_FAILURES
     visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE) or cookies.new_visitor_token()
@@ -160,7 +160,7 @@ _FAILURE_PAGES: dict[oidc_users.LoginFailureReason, FailurePage] = {
         403,
         _UNKNOWN_USER,
         "This email address is linked to a different account at the identity provider. Ask your "
-        "server administrator to unlink that account by running restante operator unbind.",
+        "server administrator to unlink that account by running restante member unbind.",
     ),
     oidc_users.UnknownUserReason.NO_GROUP: FailurePage(
         403,

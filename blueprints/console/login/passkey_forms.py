@@ -7,7 +7,7 @@ from sqlalchemy.orm import Session
 
 from blueprints.console.common.cookies import read_cookie
 from blueprints.console.common.responses import url_with_next
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.login.passkeys import MAX_PASSKEYS
 from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
 from restante.auth.login.sessions import SignedIn
@@ -20,7 +20,7 @@ FAILURE_MESSAGES = {
     PasskeyFailure.CHALLENGE: "The passkey request has expired or was already used. Try again.",
     PasskeyFailure.UNKNOWN: "This passkey was removed, or is not registered on this server. Choose "
     "another passkey, or ask a tenant admin for a recovery link.",
-    PasskeyFailure.OTHER_OPERATOR: "This passkey belongs to another account. Choose the passkey of "
+    PasskeyFailure.OTHER_MEMBER: "This passkey belongs to another account. Choose the passkey of "
     "the account that you are signed in to.",
     PasskeyFailure.COUNTER: "This passkey was refused, because a copy of it may be in use. Choose "
     "another passkey, or ask a tenant admin for a recovery link.",
@@ -46,16 +46,16 @@ def read_response(cookie_name: str) -> PasskeyResponse:
     return PasskeyResponse(request.form.get("credential", ""), cookie)
 
 
-def needs_passkey(session: Session, operator: Operator) -> bool:
-    """Return whether passkeys are available, but the operator has none that works."""
+def needs_passkey(session: Session, member: Member) -> bool:
+    """Return whether passkeys are available, but the member has none that works."""
     party = app_state().relying_party
-    return party is not None and not party.list_usable(session, operator)
+    return party is not None and not party.list_usable(session, member)
 
 
 def url_after_link(session: Session, login: SignedIn, next_url: str) -> str:
-    """Return `next_url`, or a page that first offers a passkey to an operator who needs one."""
+    """Return `next_url`, or a page that first offers a passkey to a member who needs one."""
     is_new_device = login.is_from_device_link and app_state().relying_party is not None
-    if not is_new_device and not needs_passkey(session, login.operator):
+    if not is_new_device and not needs_passkey(session, login.member):
         return next_url
     enrolment_url = url_with_next("console.passkeys.new", None)
     if next_url.startswith(enrolment_url):

@@ -1,4 +1,4 @@
-"""Add, rename and remove the operator's own passkeys.
+"""Add, rename and remove the member's own passkeys.
 
 Each passkey form first asks an `options` view for a challenge. `static/js/passkeys.js` passes it to
 the browser, and submits the form with the answer in the field `credential`.
@@ -47,7 +47,7 @@ def start_registration(session: Session) -> Response:
     )
     if not current_user.in_sudo_mode:
         raise SudoRequired
-    return jsonify(party.start_registration(session, current_user.operator, cookie))
+    return jsonify(party.start_registration(session, current_user.member, cookie))
 
 
 @blueprint.post("/account/passkeys/new")
@@ -76,7 +76,7 @@ def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
     name = request.form.get("name", "")
     try:
         passkeys.rename_passkey(
-            session, current_user.operator, passkey_id, name, audit=current_user.origin
+            session, current_user.member, passkey_id, name, audit=current_user.origin
         )
     except ValidationFailed as error:
         return render_account(
@@ -89,12 +89,12 @@ def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
 @permission_required(None, sudo_label="Remove passkey")
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""
-    passkeys.remove_passkey(session, current_user.operator, passkey_id, audit=current_user.origin)
+    passkeys.remove_passkey(session, current_user.member, passkey_id, audit=current_user.origin)
     return redirect(url_for("console.account.index"), 303)
 
 
 def _render_form(session: Session, *, error: str | None = None) -> ResponseReturnValue:
-    count = len(passkeys.list_passkeys(session, current_user.operator))
+    count = len(passkeys.list_passkeys(session, current_user.member))
     is_full = count >= passkeys.MAX_PASSKEYS
     html = render_template(
         "console/login/passkey_new.html",

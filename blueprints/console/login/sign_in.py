@@ -23,7 +23,7 @@ from blueprints.console.common.user import anonymous_origin, current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
 from restante.auth.login import links
-from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
+from restante.auth.login.oidc_users import list_other_members, switch_to_member
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import end_session, resume_session
 from restante_server.extensions import app_state, run_transaction
@@ -55,7 +55,7 @@ def start_passkey() -> Response:
 @blueprint.post("/sign-in")
 @requires(public("the passkey is the credential"))
 def create_with_passkey() -> Response:
-    """Verify a passkey and start a session for its operator."""
+    """Verify a passkey and start a session for its member."""
     check_public_request(read_cookie(request, VISITOR_COOKIE))
     party, response = (
         passkey_forms.require_relying_party(),
@@ -107,17 +107,17 @@ def _enter(token: str, next_url: str) -> Response:
 @blueprint.get("/sign-in/<secret>")
 @requires(public("the link is the credential"))
 def confirm(secret: str) -> ResponseReturnValue:
-    """Show which operator a link signs in. Mail scanners open links, so a GET does not use it up."""
+    """Show which member a link signs in. Mail scanners open links, so a GET does not use it up."""
     check_public_request(None)
 
     def render_link(session: Session) -> ResponseReturnValue:
-        operator = links.inspect_link(session, secret)
-        if isinstance(operator, links.LinkRejected):
-            return _render_invalid_link(operator)
+        member = links.inspect_link(session, secret)
+        if isinstance(member, links.LinkRejected):
+            return _render_invalid_link(member)
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
         return responses.render_for_visitor(
             "console/login/link_confirm.html",
-            operator=operator,
+            member=member,
             is_recovery=links.is_recovery_link(session, secret),
             visitor=visitor,
         )
@@ -187,10 +187,10 @@ def _render_invalid_link(failure: links.LinkRejected) -> ResponseReturnValue:
 @blueprint.get("/sign-in/which")
 @login_required
 def choose_tenant(session: Session) -> ResponseReturnValue:
-    """List the tenants in which the signed-in person is an operator."""
+    """List the tenants in which the signed-in person is a member."""
     return render_template(
         "console/login/select_tenant.html",
-        others=list_other_operators(session, current_user),
+        others=list_other_members(session, current_user),
         next_url=responses.url_after_sign_in(),
     )
 
@@ -198,9 +198,9 @@ def choose_tenant(session: Session) -> ResponseReturnValue:
 @blueprint.post("/sign-in/which")
 @login_required
 def switch_tenant(session: Session) -> Response:
-    """End this session and start one as the chosen operator."""
-    token = switch_to_operator(
-        session, current_user, request.form.get("operator", ""), audit=current_user.origin
+    """End this session and start one as the chosen member."""
+    token = switch_to_member(
+        session, current_user, request.form.get("member", ""), audit=current_user.origin
     )
     response = redirect(responses.url_after_sign_in(), 303)
     set_cookie(response, SESSION_COOKIE, token)

@@ -1,4 +1,4 @@
-"""Sudo mode: the operator re-authenticates before a sensitive action, and then resumes it."""
+"""Sudo mode: the member re-authenticates before a sensitive action, and then resumes it."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ EDITABLE_FIELDS = {
 @blueprint.get("/sign-in/again")
 @login_required
 def new(session: Session) -> ResponseReturnValue:
-    """Ask the operator to re-authenticate, with a passkey, the identity provider or a link."""
+    """Ask the member to re-authenticate, with a passkey, the identity provider or a link."""
     method = _choose_method(session)
     if (
         method is LoginMethod.PASSKEY
@@ -60,14 +60,14 @@ def new(session: Session) -> ResponseReturnValue:
     ):
         return redirect(
             _next_url(), 303
-        )  # For example, the operator has just signed in on this page.
+        )  # For example, the member has just signed in on this page.
     return _render_form(session, method)
 
 
 @blueprint.post("/sign-in/again")
 @login_required
 def create(session: Session) -> ResponseReturnValue:
-    """Enter sudo mode with one of the operator's own sign-in links, and rotate the session cookie."""
+    """Enter sudo mode with one of the member's own sign-in links, and rotate the session cookie."""
     secret = request.form.get("link", "").strip().rpartition("/")[2]
     token = reauthenticate_by_link(session, current_user, secret, audit=current_user.origin)
     if isinstance(token, LinkRejected):
@@ -78,15 +78,15 @@ def create(session: Session) -> ResponseReturnValue:
 @blueprint.post("/sign-in/again/passkey/options")
 @login_required
 def start_passkey(session: Session) -> Response:
-    """Return the options with which the browser asks for one of the operator's passkeys."""
+    """Return the options with which the browser asks for one of the member's passkeys."""
     party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""
-    return jsonify(party.start_authentication(session, current_user.operator, cookie))
+    return jsonify(party.start_authentication(session, current_user.member, cookie))
 
 
 @blueprint.post("/sign-in/again/passkey")
 @login_required
 def create_with_passkey(session: Session) -> ResponseReturnValue:
-    """Enter sudo mode with one of the operator's own passkeys, and rotate the session cookie."""
+    """Enter sudo mode with one of the member's own passkeys, and rotate the session cookie."""
     result = require_relying_party().reauthenticate(
         session, current_user, read_response(SESSION_COOKIE), audit=current_user.origin
     )
@@ -148,7 +148,7 @@ def _choose_method(session: Session) -> LoginMethod:
         return LoginMethod.LINK
     if state.oidc_flow is not None and current_user.method is LoginMethod.OIDC:
         return LoginMethod.OIDC
-    if state.relying_party is None or needs_passkey(session, current_user.operator):
+    if state.relying_party is None or needs_passkey(session, current_user.member):
         return LoginMethod.LINK
     return LoginMethod.PASSKEY
 
@@ -164,7 +164,7 @@ def _render_form(
         "console/login/sudo.html",
         method=method,
         provider=flow and flow.name,
-        needs_passkey=needs_passkey(session, current_user.operator),
+        needs_passkey=needs_passkey(session, current_user.member),
         next_url=next_url,
         cancel_url=(draft and draft.return_path) or _find_cancel_url(next_url),
         has_draft=draft is not None,

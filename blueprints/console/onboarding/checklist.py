@@ -18,6 +18,6 @@ blueprint = Blueprint("checklist", __name__)
 @blueprint.post("/overview/checklist/dismiss")
 @permission_required(Permission.SETTINGS_WRITE)
 def dismiss(session: Session) -> Response:
-    """Hide the checklist for all of the tenant's operators."""
+    """Hide the checklist for all of the tenant's members."""
     dismiss_checklist(session, current_user.admin)
     return redirect(home_url(), 303)

@@ -25,7 +25,7 @@ from restante.accounts.clients import Client, list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.publishing.operators import publish_as_operator
+from restante.inbox.publishing.members import publish_as_member
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
@@ -140,7 +140,7 @@ def find_recipient(session: Session, address: str) -> Client | None:
 
 
 def _publish(session: Session, recipient: Client, payload: str, **fields: Any) -> bytes:
-    publish = partial(publish_as_operator, session, current_user.admin, recipient.id)
+    publish = partial(publish_as_member, session, current_user.admin, recipient.id)
     return create_once(session, lambda: publish(payload=payload.encode(), **fields).event_id)
 
 

@@ -19,7 +19,7 @@ from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
@@ -85,7 +85,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     )
 
 
-def _needs_force(session: Session, admin: Administrator, order: jobs.TriageRequest) -> bool:
+def _needs_force(session: Session, admin: AdminCaller, order: jobs.TriageRequest) -> bool:
     try:
         return not jobs.preview_job(session, admin, replace(order, force=False)).total
     except ValidationFailed:  # The event has left the quarantine. The job will report that.

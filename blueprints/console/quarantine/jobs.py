@@ -72,7 +72,7 @@ def cancel(session: Session, job_id: str) -> Response:
 def resume(session: Session, job_id: str) -> Response:
     """Redrive the remaining events of a job that waits for its first event or has stopped.
 
-    The field `state` is the state that the operator saw. If the first event has failed since then,
+    The field `state` is the state that the member saw. If the first event has failed since then,
     the job stays stopped and its page shows why.
     """
     admin, raw_id = current_user.admin, decode_id(Prefix.JOB, job_id)

@@ -35,21 +35,21 @@ PAGE_SIZE = 25
 @blueprint.get("/questions")
 @permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> ResponseReturnValue:
-    """List the questions that the operator can answer now, oldest first."""
+    """List the questions that the member can answer now, oldest first."""
     return _render_list(session, "console/questions/open.html", listing.list_open)
 
 
 @blueprint.get("/questions/answered")
 @permission_required(Permission.EVENTS_READ)
 def answered(session: Session) -> ResponseReturnValue:
-    """List the answers in the operator's inboxes, newest first."""
+    """List the answers in the member's inboxes, newest first."""
     return _render_list(session, "console/questions/answered.html", listing.list_answered)
 
 
 @blueprint.get("/questions/<event_id>")
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, event_id: str) -> Response:
-    """Show a question. An operator who does not answer it gets the ordinary event page."""
+    """Show a question. A member who does not answer it gets the ordinary event page."""
     try:
         return _render_question(session, _load_question(session, event_id))
     except answering.NotAnAnswerer:
@@ -60,7 +60,7 @@ def show(session: Session, event_id: str) -> Response:
 @permission_required(Permission.EVENTS_READ, max_bytes=BodyLimit.PAYLOAD_FORM)
 def answer(session: Session, event_id: str) -> Response:
     """Save an answer, and go on to the next question."""
-    person, raw_id = current_user.operator, decode_id(Prefix.EVENT, event_id)
+    person, raw_id = current_user.member, decode_id(Prefix.EVENT, event_id)
     try:
         try:
             answering.answer_question(session, person, current_user.origin, raw_id, _parse_reply())
@@ -76,7 +76,7 @@ def answer(session: Session, event_id: str) -> Response:
 @permission_required(Permission.EVENTS_READ)
 def next_question(session: Session) -> Response:
     """Redirect to the oldest open question, or to the list if there is none."""
-    person = current_user.operator
+    person = current_user.member
     queue = listing.find_queue(session, person, listing.list_inboxes(session, person))
     sent = _load_sent_answer(session)
     query: dict[str, Any] = {"answered": sent and sent.public_id}
@@ -111,16 +111,14 @@ def _read_fields() -> tuple[str, ...]:
 
 
 def _load_question(session: Session, event_id: str) -> answering.Question:
-    return answering.read_question(
-        session, current_user.operator, decode_id(Prefix.EVENT, event_id)
-    )
+    return answering.read_question(session, current_user.member, decode_id(Prefix.EVENT, event_id))
 
 
 def _load_sent_answer(session: Session) -> answering.RecordedAnswer | None:
-    """Return the answer that the `answered` parameter names, if the operator gave it."""
+    """Return the answer that the `answered` parameter names, if the member gave it."""
     event_id = decode_id(Prefix.EVENT, request.args.get("answered", ""))
     sent = None if event_id is None else answering.load_answer(session, event_id)
-    return sent if sent is not None and sent.operator_id == current_user.operator.id else None
+    return sent if sent is not None and sent.member_id == current_user.member.id else None
 
 
 def _load_created_inbox(session: Session) -> Client | None:
@@ -132,14 +130,14 @@ def _load_created_inbox(session: Session) -> Client | None:
 
 
 def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, once: bool) -> None:
-    person, audit = current_user.operator, current_user.origin
+    person, audit = current_user.member, current_user.origin
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
 
 
 def _render_list(
     session: Session, template: str, load_page: Callable[..., Page[Any]]
 ) -> ResponseReturnValue:
-    person, token = current_user.operator, request.args.get("page")
+    person, token = current_user.member, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)
     ids = [item.public_id for item in items]
@@ -158,7 +156,7 @@ def _render_list(
 def _render_question(
     session: Session, question: answering.Question, error: FormError | None = None
 ) -> Response:
-    """Render the question page. After a POST, its fields keep what the operator typed."""
+    """Render the question page. After a POST, its fields keep what the member typed."""
     content, typed = question.content, request.form
     if content is not None or question.answer is not None:
         _audit_reads(session, [question.public_id], "question", once=is_background_request())

@@ -42,7 +42,7 @@ class QuestionInboxForm(EditForm):
 def new(session: Session) -> Response:
     """Show the form for a new question inbox, with the admin and one project preselected."""
     project = min(load_slugs(session), default="")
-    form = QuestionInboxForm(project=project, answered_by=[current_user.operator.email])
+    form = QuestionInboxForm(project=project, answered_by=[current_user.member.email])
     return _render_form(session, form)
 
 

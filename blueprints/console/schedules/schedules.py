@@ -166,7 +166,7 @@ def delete(session: Session, schedule_id: str) -> Response:
 
 def _create(session: Session, recipient: str, project: str, payload: str, **fields: Any) -> bytes:
     check_name(fields["name"])
-    creator = manage.load_creator(session, current_user.operator.public_id)
+    creator = manage.load_creator(session, current_user.member.public_id)
     if (agent := find_recipient(session, recipient)) is None:
         raise errors.ValidationFailed.at("/recipient", "is unknown. Choose an agent from the list")
     granted = list_granted_projects(session, creator.tenant_id, agent.id, ScopeAction.CLAIM)

@@ -1,6 +1,6 @@
 """Set, generate and revoke a source's signing secret.
 
-The form's page asks for re-authentication before the operator pastes a secret. A submitted secret
+The form's page asks for re-authentication before the member pastes a secret. A submitted secret
 is never saved in a draft or shown again. A generated secret is shown once.
 """
 

@@ -62,7 +62,7 @@ _REASON_LABELS = {
     ("token.issue", "device"): "Device login",
     ("token.issue", "browser"): "Browser login",
 }
-_ROLE_ACTIONS = ("operator.invite", "operator.update")
+_ROLE_ACTIONS = ("member.invite", "member.update")
 EXPORT_BATCH_SIZE = 500
 MAX_EXPORT_ENTRIES = 100_000
 """The limit for one file. The page states it."""
@@ -219,7 +219,7 @@ def export(session: Session) -> Response:
 def _stream_entries(
     first_page: pagination.Page[StoredEntry], tenant_id: bytes, filters: Mapping[str, Any]
 ) -> Iterator[list[StoredEntry]]:
-    """Return an iterator over pages of entries, which stops if the operator loses access.
+    """Return an iterator over pages of entries, which stops if the member loses access.
 
     Each page after the first is read in its own transaction, so that memory use and transaction
     length stay constant. The iterator runs after the request has ended, so it cannot use `db.session`
@@ -238,7 +238,7 @@ def _stream_entries(
 
             def read(session: Session, after: str = after) -> pagination.Page[StoredEntry] | None:
                 login = resume_session(session, token, extend=False)
-                if login is None or not role_allows(login.operator.role, Permission.AUDIT_READ):
+                if login is None or not role_allows(login.member.role, Permission.AUDIT_READ):
                     return None
                 return list_entries(
                     session, tenant_id, limit=EXPORT_BATCH_SIZE, token=after, **filters

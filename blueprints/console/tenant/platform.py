@@ -39,7 +39,7 @@ def index(session: Session) -> ResponseReturnValue:
     """Show the server's version, database, processes and keys."""
     now = database_now(session)
     keys = list_server_keys(session, now)
-    server, revision = database_report(session, current_user.operator)
+    server, revision = database_report(session, current_user.member)
     return render_template(
         "console/tenant/platform.html",
         version=__version__,
@@ -47,7 +47,7 @@ def index(session: Session) -> ResponseReturnValue:
         public_url=app_state().settings.public_url,
         server=server,
         revision=revision,
-        upkeep=load_system_status(session, current_user.operator),
+        upkeep=load_system_status(session, current_user.member),
         keys=_describe_keys(keys, now),
         rotated_days=app_state().settings.key_rotation_days,
     )
@@ -68,7 +68,7 @@ def create_tenant(session: Session) -> Response:
     signed = request.form.get("unsigned") != "ok"
     origin = current_user.origin
     try:
-        add_tenant(session, current_user.operator, name, require_signatures=signed, audit=origin)
+        add_tenant(session, current_user.member, name, require_signatures=signed, audit=origin)
     except ValidationFailed as error:
         return _render_tenants(session, FormError(error.members["errors"][0]["detail"]), name=name)
     return redirect(url_for(".tenants"), 303)
@@ -106,8 +106,8 @@ def audit(session: Session) -> ResponseReturnValue:
 
 
 def _change_suspension(session: Session, tenant_id: str, *, suspended: bool) -> Response:
-    operator, audit = current_user.operator, current_user.origin
-    change_suspension(session, operator, tenant_id, suspended=suspended, audit=audit)
+    member, audit = current_user.member, current_user.origin
+    change_suspension(session, member, tenant_id, suspended=suspended, audit=audit)
     return redirect(url_for(".tenants", page=request.form.get("page") or None), 303)
 
 
@@ -129,7 +129,7 @@ def _render_tenants(
     session: Session, error: FormError | None = None, *, name: str = ""
 ) -> Response:
     rows, token = list_tenants(
-        session, current_user.operator, limit=TENANTS_PER_PAGE, token=request.args.get("page")
+        session, current_user.member, limit=TENANTS_PER_PAGE, token=request.args.get("page")
     )
     return render_form(
         "console/tenant/platform_tenants.html",

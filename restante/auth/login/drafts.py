@@ -1,7 +1,7 @@
-"""Save what an operator typed into a form that could not be submitted yet.
+"""Save what a member typed into a form that could not be submitted yet.
 
-A draft belongs to the operator's session and lasts 30 minutes. If the session expired before the
-form was sent, the draft belongs to the operator instead, so that their next session can restore it.
+A draft belongs to the member's session and lasts 30 minutes. If the session expired before the
+form was sent, the draft belongs to the member instead, so that their next session can restore it.
 Drafts must never contain secrets, so the caller chooses which fields to save.
 """
 
@@ -14,7 +14,7 @@ import orjson
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.login.sessions import SignedIn
 from restante.ids import new_id
 from restante.models.members import FormDraft
@@ -40,8 +40,8 @@ class Draft:
     fields: tuple[tuple[str, str], ...]
 
 
-def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> str:
-    """Save a draft for one session, or for any session of an operator. Return its hex id."""
+def save_draft(session: Session, owner: SignedIn | Member, draft: Draft) -> str:
+    """Save a draft for one session, or for any session of a member. Return its hex id."""
     columns, draft_id = FormDraft, new_id()
     owner_id = owner.session_id if isinstance(owner, SignedIn) else owner.id
     existing = session.execute(
@@ -67,7 +67,7 @@ def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> st
 
 
 def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | None:
-    """Return a draft of this session or its operator, or None if it is unknown or expired."""
+    """Return a draft of this session or its member, or None if it is unknown or expired."""
     try:
         raw_id = bytes.fromhex(draft_id)
     except ValueError:
@@ -75,7 +75,7 @@ def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | 
     columns = FormDraft
     query = select(FormDraft.__table__).where(
         columns.draft_id == raw_id,
-        columns.session_id.in_((signed_in.session_id, signed_in.operator.id)),
+        columns.session_id.in_((signed_in.session_id, signed_in.member.id)),
         columns.expires_at > database_now(session),
     )
     row = session.execute(query).one_or_none() if len(raw_id) == 16 else None

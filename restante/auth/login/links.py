@@ -1,8 +1,8 @@
-"""Sign operators in with one-time links, which need no identity provider.
+"""Sign members in with one-time links, which need no identity provider.
 
 A link's secret is 256 random bits, stored as a SHA-256 hash. It works once and expires. Viewing a
 link does not consume it, because email scanners open every URL that they see. Using a recovery link
-also removes the operator's passkeys and ends their sessions.
+also removes the member's passkeys and ends their sessions.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from enum import StrEnum
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts import operators
+from restante import models
+from restante.accounts import members
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.login import sessions
@@ -22,7 +23,7 @@ from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.context import context
 from restante.errors import RestanteError
-from restante.models.members import Member, SignInLink
+from restante.models.members import SignInLink
 from restante.permissions.roles import Role, SudoRequired
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
@@ -59,31 +60,31 @@ class LinkRejectionReason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LinkRejected:
-    """A rejected link. `operator` is the link's owner, if known."""
+    """A rejected link. `member` is the link's owner, if known."""
 
     reason: LinkRejectionReason
-    operator: operators.Operator | None = None
+    member: members.Member | None = None
 
 
-class OperatorDisabled(RestanteError):
-    """The operator is disabled and cannot sign in. Enable the operator first."""
+class MemberDisabled(RestanteError):
+    """The member is disabled and cannot sign in. Enable the member first."""
 
 
 def create_link(
     session: Session,
-    user: operators.Operator,
+    user: members.Member,
     purpose: LinkPurpose,
     *,
     issuer_id: bytes | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> str:
-    """Create a link and return its secret, which cannot be read again. Raises OperatorDisabled.
+    """Create a link and return its secret, which cannot be read again. Raises MemberDisabled.
 
     A link with an `issuer_id` works only on a server without an identity provider. The issuer of
     an invitation or a recovery link must also still be an active tenant admin.
     """
-    if user.status is operators.OperatorStatus.DISABLED:
-        raise OperatorDisabled
+    if user.status is members.MemberStatus.DISABLED:
+        raise MemberDisabled
     secret = new_secret(_LINK_PREFIX)
     is_for_device = purpose is LinkPurpose.SIGN_IN and issuer_id == user.id
     now = database_now(session)
@@ -91,7 +92,7 @@ def create_link(
         insert(SignInLink).values(
             link_hash=hash_secret(secret),
             purpose=purpose.value,
-            operator_id=user.id,
+            member_id=user.id,
             issuer_id=issuer_id,
             created_at=now,
             expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
@@ -103,22 +104,22 @@ def create_link(
 
 
 def create_device_link(session: Session, signed_in: sessions.SignedIn, audit: AuditContext) -> str:
-    """Replace the operator's link for another device, and return its secret.
+    """Replace the member's link for another device, and return its secret.
 
     Raises:
-        SudoRequired: The operator has not recently authenticated in this session. A device link
+        SudoRequired: The member has not recently authenticated in this session. A device link
             does not count, because a chain of them would keep a stolen session alive.
     """
     if not signed_in.in_sudo_mode or signed_in.is_from_device_link:
         raise SudoRequired
-    user = operators.lock_operator(session, signed_in.operator.id)
-    operators.delete_device_links(session, user.id)
+    user = members.lock_member(session, signed_in.member.id)
+    members.delete_device_links(session, user.id)
     return create_link(session, user, LinkPurpose.SIGN_IN, issuer_id=user.id, audit=audit)
 
 
-def delete_unused_links(session: Session, user: operators.Operator) -> None:
-    """Delete all of an operator's unused links."""
-    session.execute(delete(SignInLink).filter_by(operator_id=user.id, used_at=None))
+def delete_unused_links(session: Session, user: members.Member) -> None:
+    """Delete all of a member's unused links."""
+    session.execute(delete(SignInLink).filter_by(member_id=user.id, used_at=None))
 
 
 def is_recovery_link(session: Session, secret: str) -> bool:
@@ -129,7 +130,7 @@ def is_recovery_link(session: Session, secret: str) -> bool:
 
 def _is_device_link(session: Session, secret: str) -> bool:
     query = select(SignInLink.purpose).filter_by(
-        link_hash=hash_secret(secret), issuer_id=SignInLink.operator_id
+        link_hash=hash_secret(secret), issuer_id=SignInLink.member_id
     )
     return bool(session.scalar(query) == LinkPurpose.SIGN_IN)
 
@@ -140,34 +141,34 @@ def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
     return sessions.LoginMethod.CONSOLE_LINK if has_issuer else sessions.LoginMethod.LINK
 
 
-def inspect_link(session: Session, secret: str) -> operators.Operator | LinkRejected:
-    """Return the operator that a link would sign in, without consuming the link."""
+def inspect_link(session: Session, secret: str) -> members.Member | LinkRejected:
+    """Return the member that a link would sign in, without consuming the link."""
     row = session.execute(
-        operators.select_operators(SignInLink.used_at, SignInLink.expires_at, SignInLink.issuer_id)
-        .join(SignInLink, SignInLink.operator_id == Member.operator_id)
+        members.select_members(SignInLink.used_at, SignInLink.expires_at, SignInLink.issuer_id)
+        .join(SignInLink, SignInLink.member_id == models.members.Member.member_id)
         .where(SignInLink.link_hash == hash_secret(secret))
     ).one_or_none()
     if row is None:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
-    user = operators.OPERATORS.build(row)
+    user = members.MEMBERS.build(row)
     if row.issuer_id is not None and not sessions.accepts_method(
         session, sessions.LoginMethod.CONSOLE_LINK
     ):
         return LinkRejected(LinkRejectionReason.NEEDS_PROVIDER, user)
     reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
     if reason is None and row.issuer_id is not None and not _is_device_link(session, secret):
-        issuer = operators.get_operator(session, row.issuer_id)
+        issuer = members.get_member(session, row.issuer_id)
         if issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN:
             reason = LinkRejectionReason.EXPIRED
     return user if reason is None else LinkRejected(reason, user)
 
 
-def consume_link(session: Session, secret: str) -> operators.Operator | LinkRejected:
-    """Consume a link and activate its operator. Only one concurrent caller succeeds."""
+def consume_link(session: Session, secret: str) -> members.Member | LinkRejected:
+    """Consume a link and activate its member. Only one concurrent caller succeeds."""
     result = inspect_link(session, secret)
     if isinstance(result, LinkRejected):
         return result
-    operators.lock_operator(session, result.id)
+    members.lock_member(session, result.id)
     consumed = change_rows(
         session,
         update(SignInLink)
@@ -176,13 +177,13 @@ def consume_link(session: Session, secret: str) -> operators.Operator | LinkReje
     )
     if not consumed:
         return LinkRejected(LinkRejectionReason.SPENT, result)
-    if not operators.mark_signed_in(session, result):
+    if not members.mark_signed_in(session, result):
         return LinkRejected(LinkRejectionReason.DISABLED, result)
     return result
 
 
 def _find_rejection_reason(
-    user: operators.Operator, used_at: datetime | None, expires_at: datetime, now: datetime
+    user: members.Member, used_at: datetime | None, expires_at: datetime, now: datetime
 ) -> LinkRejectionReason | None:
     if used_at is not None:
         return LinkRejectionReason.SPENT
@@ -220,11 +221,11 @@ def sign_in_by_link(
         _record_rejection(session, user, audit)
         return user
     sessions.end_session(session, replaces, audit=audit)
-    operator_audit = replace(audit, actor=user.actor)
+    member_audit = replace(audit, actor=user.actor)
     if is_recovery_link(session, secret):
         delete_unused_links(session, user)
-        remove_all_passkeys(session, user, audit=operator_audit)
-        sessions.revoke_all_sessions(session, user, audit=operator_audit)
+        remove_all_passkeys(session, user, audit=member_audit)
+        sessions.revoke_all_sessions(session, user, audit=member_audit)
     method = _load_method(session, secret)
     # Another device gets half of the usual time in sudo mode, so that it can add a passkey.
     half = context(session).session_timeouts.sudo / 2
@@ -235,20 +236,20 @@ def sign_in_by_link(
         method=method,
         authenticated_ago=ago,
         user_agent=user_agent,
-        audit=operator_audit,
+        audit=member_audit,
     )
 
 
 def reauthenticate_by_link(
     session: Session, signed_in: sessions.SignedIn, secret: str, *, audit: AuditContext
 ) -> str | LinkRejected:
-    """Enter sudo mode with one of the operator's own links, and return the new cookie value.
+    """Enter sudo mode with one of the member's own links, and return the new cookie value.
 
-    Another operator's link, a recovery link or a device link is rejected without being consumed.
+    Another member's link, a recovery link or a device link is rejected without being consumed.
     """
     result = inspect_link(session, secret)
-    if isinstance(result, operators.Operator):
-        fits = result.id == signed_in.operator.id and not (
+    if isinstance(result, members.Member):
+        fits = result.id == signed_in.member.id and not (
             is_recovery_link(session, secret) or _is_device_link(session, secret)
         )
         unknown = LinkRejected(LinkRejectionReason.UNKNOWN, result)
@@ -262,9 +263,9 @@ def reauthenticate_by_link(
 
 
 def _record_rejection(session: Session, rejection: LinkRejected, audit: AuditContext) -> None:
-    user = rejection.operator
+    user = rejection.member
     if user is None:
         limit_sign_in_guesses(session, audit.address)
-    sessions.record_operator_refusal(
+    sessions.record_member_refusal(
         session, user, audit, Action.SIGNIN_REFUSE, _AUDIT_REASONS[rejection.reason]
     )

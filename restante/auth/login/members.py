@@ -1,10 +1,10 @@
-"""List, invite and manage the members of a tenant, which are its operators.
+"""List, invite and manage the members of a tenant, which are its members.
 
 Platform administrators belong to no tenant. A tenant must keep one active administrator, even if
 the last one demotes themselves or two demote each other at once; `_require_another_admin` enforces
 this.
 
-Functions that take an `Administrator` also raise the errors of `Administrator.require`. Those that
+Functions that take an `AdminCaller` also raise the errors of `AdminCaller.require`. Those that
 take a member's `public_id` raise NotFound if the tenant has no such member.
 """
 
@@ -19,16 +19,16 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts import approved_logins
-from restante.accounts.operators import (
-    OPERATORS,
-    Administrator,
-    Operator,
-    OperatorStatus,
+from restante.accounts.members import (
+    MEMBERS,
+    AdminCaller,
+    Member,
+    MemberStatus,
     change_role,
-    disable_operator,
-    enable_operator,
-    invite_operator,
-    select_operators,
+    create_member,
+    deactivate_member,
+    reactivate_member,
+    select_members,
 )
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
@@ -48,15 +48,15 @@ MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
 """The roles that a member of a tenant can have."""
 
 
-class LastAdministrator(RestanteError):
-    """A tenant needs at least one active admin. Make another operator a tenant admin first."""
+class LastAdmin(RestanteError):
+    """A tenant needs at least one active admin. Make another member a tenant admin first."""
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
-    """An operator with the details that administrators see. `sessions` counts live sessions."""
+class MemberSummary:
+    """A member with the details that administrators see. `sessions` counts live sessions."""
 
-    operator: Operator
+    member: Member
     created_at: datetime
     signed_in_at: datetime | None
     sessions: int
@@ -64,18 +64,20 @@ class Member:
     @property
     def public_id(self) -> str:
         """The public id, `opr_…`."""
-        return self.operator.public_id
+        return self.member.public_id
 
 
 def list_members(
-    session: Session, admin: Administrator, *, limit: int, token: str | None = None
-) -> Page[Member]:
+    session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
+) -> Page[MemberSummary]:
     """Return a page of the tenant's members, in any status. Raises PageTokenInvalid."""
-    admin.require(Permission.OPERATORS_READ)
+    admin.require(Permission.MEMBERS_READ)
     return _load_page(session, admin.tenant_id, limit=limit, token=token)
 
 
-def list_platform_admins(session: Session, *, limit: int, token: str | None = None) -> Page[Member]:
+def list_platform_admins(
+    session: Session, *, limit: int, token: str | None = None
+) -> Page[MemberSummary]:
     """Return a page of platform administrators. Raises PageTokenInvalid.
 
     No permission is checked, so this is only for callers with direct access to the database.
@@ -85,7 +87,7 @@ def list_platform_admins(session: Session, *, limit: int, token: str | None = No
 
 def _load_page(
     session: Session, tenant_id: bytes | None, *, limit: int, token: str | None
-) -> Page[Member]:
+) -> Page[MemberSummary]:
     list_key = ("members", tenant_id.hex() if tenant_id else "")
     query = _select_members(session, tenant_id)
     page = fetch_page(
@@ -94,35 +96,37 @@ def _load_page(
     return page.map(_build_member)
 
 
-def read_member(session: Session, admin: Administrator, public_id: str) -> Member:
+def read_member(session: Session, admin: AdminCaller, public_id: str) -> MemberSummary:
     """Return one member of the tenant."""
-    admin.require(Permission.OPERATORS_READ)
+    admin.require(Permission.MEMBERS_READ)
     return _find_member(session, admin, public_id)
 
 
 def list_member_sessions(
-    session: Session, admin: Administrator, member: Member
+    session: Session, admin: AdminCaller, member: MemberSummary
 ) -> list[login_sessions.SessionSummary]:
     """Return a member's live sessions."""
-    admin.require(Permission.OPERATORS_READ)
-    return login_sessions.list_sessions(session, member.operator.id)
+    admin.require(Permission.MEMBERS_READ)
+    return login_sessions.list_sessions(session, member.member.id)
 
 
-def list_member_passkeys(session: Session, admin: Administrator, member: Member) -> list[Passkey]:
+def list_member_passkeys(
+    session: Session, admin: AdminCaller, member: MemberSummary
+) -> list[Passkey]:
     """Return a member's passkeys, oldest first."""
-    admin.require(Permission.OPERATORS_READ)
-    return list_passkeys(session, member.operator)
+    admin.require(Permission.MEMBERS_READ)
+    return list_passkeys(session, member.member)
 
 
 def logins_approved_by(
-    session: Session, admin: Administrator, member: Member, *, limit: int
+    session: Session, admin: AdminCaller, member: MemberSummary, *, limit: int
 ) -> list[approved_logins.ApprovedLogin]:
     """Return up to `limit` live device logins that the member approved, newest first."""
-    admin.require(Permission.OPERATORS_READ)
-    return approved_logins.list_approved_logins(session, member.operator.id, limit=limit)
+    admin.require(Permission.MEMBERS_READ)
+    return approved_logins.list_approved_logins(session, member.member.id, limit=limit)
 
 
-def revoke_logins_approved_by(session: Session, admin: Administrator, public_id: str) -> None:
+def revoke_logins_approved_by(session: Session, admin: AdminCaller, public_id: str) -> None:
     """Revoke all device logins that the member approved.
 
     Raises:
@@ -135,48 +139,48 @@ def revoke_logins_approved_by(session: Session, admin: Administrator, public_id:
 
 
 def invite_member(
-    session: Session, admin: Administrator, *, email: str, role: str
-) -> tuple[Operator, str]:
-    """Invite an operator to the tenant. Return the operator and the invitation link's secret.
+    session: Session, admin: AdminCaller, *, email: str, role: str
+) -> tuple[Member, str]:
+    """Invite a member to the tenant. Return the member and the invitation link's secret.
 
     The secret cannot be read again. Raises ValidationFailed for an invalid email or role.
     """
-    admin.require(Permission.OPERATORS_WRITE)
-    invited = invite_operator(
+    admin.require(Permission.MEMBERS_WRITE)
+    invited = create_member(
         session, admin.tenant_id, email=email.strip(), role=_parse_role(role), audit=admin.audit
     )
     return invited, _issue_link(session, admin, invited, LinkPurpose.INVITE)
 
 
-def reinvite_member(session: Session, admin: Administrator, public_id: str) -> tuple[Operator, str]:
+def reinvite_member(session: Session, admin: AdminCaller, public_id: str) -> tuple[Member, str]:
     """Replace the invitation link of a member who has never signed in.
 
     Other members raise NotFound. They need a recovery link, whose use they cannot overlook.
     """
     target = _lock_for_change(session, admin, public_id)
-    if target.status is not OperatorStatus.INVITED:
+    if target.status is not MemberStatus.INVITED:
         raise NotFound(f"{target.email} has no pending invitation.")
     delete_unused_links(session, target)
     return target, _issue_link(session, admin, target, LinkPurpose.INVITE)
 
 
 def create_recovery_link(
-    session: Session, admin: Administrator, public_id: str
-) -> tuple[Operator, str]:
+    session: Session, admin: AdminCaller, public_id: str
+) -> tuple[Member, str]:
     """Replace a member's unused links with a recovery link. Return the member and the secret.
 
     The member's passkeys and sessions keep working until the link is used.
 
     Raises:
-        OperatorDisabled: The member is disabled.
+        MemberDisabled: The member is disabled.
     """
     target = _lock_for_change(session, admin, public_id)
-    if target.status is not OperatorStatus.DISABLED:
+    if target.status is not MemberStatus.DISABLED:
         delete_unused_links(session, target)
     return target, _issue_link(session, admin, target, LinkPurpose.RECOVERY)
 
 
-def revoke_member_passkeys(session: Session, admin: Administrator, public_id: str) -> None:
+def revoke_member_passkeys(session: Session, admin: AdminCaller, public_id: str) -> None:
     """Remove all of a member's passkeys and unused links, and end the member's sessions.
 
     Raises:
@@ -184,106 +188,104 @@ def revoke_member_passkeys(session: Session, admin: Administrator, public_id: st
     """
     target = _lock_for_revocation(session, admin, public_id)
     if target.actor == admin.audit.actor:
-        admin.require(Permission.OPERATORS_WRITE)
+        admin.require(Permission.MEMBERS_WRITE)
     delete_unused_links(session, target)
     remove_all_passkeys(session, target, audit=admin.audit)
     login_sessions.revoke_all_sessions(session, target, audit=admin.audit)
 
 
-def set_member_role(session: Session, admin: Administrator, public_id: str, role: str) -> Operator:
+def set_member_role(session: Session, admin: AdminCaller, public_id: str, role: str) -> Member:
     """Change a member's role. The member must then sign in again, unless the role is the same.
 
     Raises:
         ValidationFailed: The role is not one of `MEMBER_ROLES`.
-        LastAdministrator: The tenant would be left without an active administrator.
+        LastAdmin: The tenant would be left without an active administrator.
     """
     target, new_role = _lock_for_change(session, admin, public_id), _parse_role(role)
     if target.role is new_role:
         return target
     if new_role is not Role.TENANT_ADMIN:
-        _require_another_admin(session, admin, target, Action.OPERATOR_UPDATE)
+        _require_another_admin(session, admin, target, Action.MEMBER_UPDATE)
     return change_role(session, target, new_role, audit=admin.audit)
 
 
-def disable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
-    """Disable a member and end their sessions and sign-in links. Raises LastAdministrator."""
+def disable_member(session: Session, admin: AdminCaller, public_id: str) -> Member:
+    """Disable a member and end their sessions and sign-in links. Raises LastAdmin."""
     target = _lock_for_revocation(session, admin, public_id)
-    if target.status is OperatorStatus.DISABLED:
+    if target.status is MemberStatus.DISABLED:
         return target
-    _require_another_admin(session, admin, target, Action.OPERATOR_DISABLE)
-    disable_operator(session, admin.tenant_id, target.id, audit=admin.audit)
-    return replace(target, status=OperatorStatus.DISABLED)
+    _require_another_admin(session, admin, target, Action.MEMBER_DISABLE)
+    deactivate_member(session, admin.tenant_id, target.id, audit=admin.audit)
+    return replace(target, status=MemberStatus.DISABLED)
 
 
-def enable_member(session: Session, admin: Administrator, public_id: str) -> Operator:
+def enable_member(session: Session, admin: AdminCaller, public_id: str) -> Member:
     """Let a disabled member sign in again, with their previous role."""
     target = _lock_for_change(session, admin, public_id)
-    return enable_operator(session, target, audit=admin.audit)
+    return reactivate_member(session, target, audit=admin.audit)
 
 
 def end_member_session(
-    session: Session, admin: Administrator, public_id: str, session_id: str
+    session: Session, admin: AdminCaller, public_id: str, session_id: str
 ) -> None:
     """End one of a member's sessions, on every node at once."""
     target = _lock_for_revocation(session, admin, public_id)
     login_sessions.revoke_session(session, target, session_id, audit=admin.audit)
 
 
-def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> None:
+def end_member_sessions(session: Session, admin: AdminCaller, public_id: str) -> None:
     """End all of a member's sessions."""
     target = _lock_for_revocation(session, admin, public_id)
     login_sessions.revoke_all_sessions(session, target, audit=admin.audit)
 
 
-def _issue_link(
-    session: Session, admin: Administrator, target: Operator, purpose: LinkPurpose
-) -> str:
+def _issue_link(session: Session, admin: AdminCaller, target: Member, purpose: LinkPurpose) -> str:
     """Create a link that ends with the admin's access, because the admin could use it too."""
-    issuer_id = decode_id(Prefix.OPERATOR, admin.audit.actor.id or "")
+    issuer_id = decode_id(Prefix.MEMBER, admin.audit.actor.id or "")
     return create_link(session, target, purpose, issuer_id=issuer_id, audit=admin.audit)
 
 
-def _lock_for_change(session: Session, admin: Administrator, public_id: str) -> Operator:
-    admin.require(Permission.OPERATORS_WRITE)
-    return _find_member(session, admin, public_id, locked=True).operator
+def _lock_for_change(session: Session, admin: AdminCaller, public_id: str) -> Member:
+    admin.require(Permission.MEMBERS_WRITE)
+    return _find_member(session, admin, public_id, locked=True).member
 
 
-def _lock_for_revocation(session: Session, admin: Administrator, public_id: str) -> Operator:
-    admin.require(Permission.OPERATORS_DISABLE)
-    return _find_member(session, admin, public_id, locked=True).operator
+def _lock_for_revocation(session: Session, admin: AdminCaller, public_id: str) -> Member:
+    admin.require(Permission.MEMBERS_DISABLE)
+    return _find_member(session, admin, public_id, locked=True).member
 
 
-def is_last_administrator(session: Session, admin: Administrator, target: Operator) -> bool:
-    """Return whether the given operator is the tenant's only active administrator."""
-    admin.require(Permission.OPERATORS_READ)
+def is_last_admin(session: Session, admin: AdminCaller, target: Member) -> bool:
+    """Return whether the given member is the tenant's only active administrator."""
+    admin.require(Permission.MEMBERS_READ)
     admin_ids = session.scalars(_select_admin_ids(admin).limit(2))
     return set(admin_ids) == {target.id}
 
 
-def _select_admin_ids(admin: Administrator) -> AnySelect:
+def _select_admin_ids(admin: AdminCaller) -> AnySelect:
     """Select the ids of the tenant's active administrators, in ascending order."""
     return (
-        select(models.members.Member.operator_id)
+        select(models.members.Member.member_id)
         .filter_by(
             tenant_id=admin.tenant_id,
             role=Role.TENANT_ADMIN.value,
-            status=OperatorStatus.ACTIVE.value,
+            status=MemberStatus.ACTIVE.value,
         )
-        .order_by(models.members.Member.operator_id)
+        .order_by(models.members.Member.member_id)
     )
 
 
 def _require_another_admin(
-    session: Session, admin: Administrator, leaving: Operator, action: Action
+    session: Session, admin: AdminCaller, leaving: Member, action: Action
 ) -> None:
-    """Audit and raise LastAdministrator if no other active administrator would remain.
+    """Audit and raise LastAdmin if no other active administrator would remain.
 
     This locks all active administrators. If two leave at once, the second sees that the first is
     gone.
     """
     if set(session.scalars(_select_admin_ids(admin).with_for_update())) - {leaving.id}:
         return
-    error = LastAdministrator()
+    error = LastAdmin()
     record_refusal(
         session, admin.tenant_id, admin.audit, action, leaving.public_id, reason=error.detail
     )
@@ -301,12 +303,12 @@ def _select_members(session: Session, tenant_id: bytes | None) -> AnySelect:
     open_sessions = (
         select(func.count())
         .where(
-            MemberSession.operator_id == models.members.Member.operator_id,
+            MemberSession.member_id == models.members.Member.member_id,
             MemberSession.expires_at > database_now(session),
         )
         .label("sessions")
     )
-    return select_operators(
+    return select_members(
         models.members.Member.created_at, models.members.Member.signed_in_at, open_sessions
     ).where(
         models.members.Member.tenant_id == tenant_id,
@@ -315,22 +317,22 @@ def _select_members(session: Session, tenant_id: bytes | None) -> AnySelect:
 
 
 def _find_member(
-    session: Session, admin: Administrator, public_id: str, *, locked: bool = False
-) -> Member:
-    operator_id = decode_id(Prefix.OPERATOR, public_id)
+    session: Session, admin: AdminCaller, public_id: str, *, locked: bool = False
+) -> MemberSummary:
+    member_id = decode_id(Prefix.MEMBER, public_id)
     if locked:
         conditions = (
-            models.members.Member.operator_id == operator_id,
+            models.members.Member.member_id == member_id,
             models.members.Member.tenant_id == admin.tenant_id,
         )
         session.execute(
-            select(models.members.Member.operator_id).where(*conditions).with_for_update()
+            select(models.members.Member.member_id).where(*conditions).with_for_update()
         )
     query = _select_members(session, admin.tenant_id).where(
-        models.members.Member.operator_id == operator_id
+        models.members.Member.member_id == member_id
     )
     return _build_member(fetch_one(session, query))
 
 
-def _build_member(row: Row[Any]) -> Member:
-    return Member(OPERATORS.build(row), row.created_at, row.signed_in_at, row.sessions)
+def _build_member(row: Row[Any]) -> MemberSummary:
+    return MemberSummary(MEMBERS.build(row), row.created_at, row.signed_in_at, row.sessions)

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from restante.accounts.operators import check_email
+from restante.accounts.members import check_email
 from restante.auth.login.oidc_settings import OidcConfig
 from restante.errors import ValidationFailed
 from restante.tokens import hash_secret
@@ -45,7 +45,7 @@ class OidcIdentity:
 
     @property
     def key(self) -> bytes:
-        """The hash that binds an operator to this identity."""
+        """The hash that binds a member to this identity."""
         return subject_key(self.issuer, self.subject)
 
     @property

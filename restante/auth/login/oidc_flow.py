@@ -98,7 +98,7 @@ class OidcFlow:
         Args:
             visit: The browser's request.
             return_path: The page to show after the login.
-            sudo: Re-authenticate the operator of the current session.
+            sudo: Re-authenticate the member of the current session.
             switch_account: Make the provider ask for credentials, so that another account can be
                 used.
 
@@ -132,7 +132,7 @@ class OidcFlow:
         result = self._authenticate(visit, login_state, response)
         if isinstance(result, oidc_users.LoginSucceeded):
             return result
-        # A new installation has no operator yet who could read the reason in the audit log.
+        # A new installation has no member yet who could read the reason in the audit log.
         log.warning(
             "A sign-in through the identity provider was refused.",
             extra={"verb": "oidc_sign_in_refused", "detail": result.detail},
@@ -222,7 +222,7 @@ class OidcFlow:
         except (oidc_client.ProviderFailed, oidc_client.InvalidIdToken):
             if is_needed or config.trust_email:  # The response might have denied a trusted address.
                 raise
-            return {}  # The address stays unverified, which does not affect a known operator.
+            return {}  # The address stays unverified, which does not affect a known member.
 
     def _complete_login(
         self,

@@ -42,7 +42,7 @@ class OidcConfig:
     """The identity provider, and this installation's registration as its client.
 
     Attributes:
-        groups: If this is None, only operators who were invited by email can sign in.
+        groups: If this is None, only members who were invited by email can sign in.
         trust_email: An address counts as verified unless the provider says that it is not.
         email_claims: The claims that may hold the address, in order of preference.
         required_claims: The claims that every user must have, each with its accepted values.

@@ -1,10 +1,10 @@
-"""Map identities from the OIDC provider to operators, and sign them in.
+"""Map identities from the OIDC provider to members, and sign them in.
 
 An identity is an issuer and a subject. Its email address is used only once, and only if the
-provider has verified it or the settings trust it, to bind the operators who were invited with that
+provider has verified it or the settings trust it, to bind the members who were invited with that
 address. After that only the subject counts, so a later owner of the address gains no access.
 
-If groups are configured, they alone decide. A user in no mapped group cannot sign in, an operator
+If groups are configured, they alone decide. A user in no mapped group cannot sign in, a member
 is created at the first sign-in, and a changed role applies from the next sign-in or
 re-authentication.
 
@@ -24,16 +24,17 @@ from typing import Any, TypeAlias
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import (
-    Operator,
-    OperatorStatus,
+from restante import models
+from restante.accounts.members import (
+    Member,
+    MemberStatus,
     change_role,
+    create_member,
     delete_sessions,
-    find_operators,
-    invite_operator,
-    lookup_operator,
+    find_member_by_email,
+    list_members_where,
     mark_signed_in,
-    update_operator,
+    update_member,
 )
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
@@ -45,7 +46,6 @@ from restante.auth.login.oidc_settings import SKEW_SECONDS, GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
-from restante.models.members import Member
 from restante.permissions.roles import Role
 from restante.storage.clock import to_unix_time
 from restante.storage.loading import change_rows
@@ -54,29 +54,31 @@ from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 
 class UnknownUserReason(StrEnum):
-    """The reason why an identity maps to no active operator."""
+    """The reason why an identity maps to no active member."""
 
     NO_EMAIL = "no_email"
     UNVERIFIED = "unverified"
     UNKNOWN = "unknown"
-    TAKEN = "taken"  # The email address belongs to an operator bound to another identity.
+    TAKEN = "taken"  # The email address belongs to a member bound to another identity.
     NO_GROUP = "no_group"
     TOO_MANY_GROUPS = "too_many_groups"
     DISABLED = "disabled"
 
 
-def find_bound_operators(session: Session, key: bytes, *where: Any) -> list[Operator]:
-    """Return the operators that are bound to an identity's key."""
-    return find_operators(session, Member.oidc_hash == key, *where)
+def find_bound_members(session: Session, key: bytes, *where: Any) -> list[Member]:
+    """Return the members that are bound to an identity's key."""
+    return list_members_where(session, models.members.Member.oidc_hash == key, *where)
 
 
 def resolve_by_invitation(
     session: Session, identity: OidcIdentity, audit: AuditContext
-) -> list[Operator] | UnknownUserReason:
-    """Return the identity's enabled operators, after binding those invited by its verified email."""
-    bound = find_bound_operators(session, identity.key)
+) -> list[Member] | UnknownUserReason:
+    """Return the identity's enabled members, after binding those invited by its verified email."""
+    bound = find_bound_members(session, identity.key)
     address = identity.verified_email
-    same_email = find_operators(session, Member.email == address) if address else []
+    same_email = (
+        list_members_where(session, models.members.Member.email == address) if address else []
+    )
     tenants = {candidate.tenant_id for candidate in bound}
     unbound = [
         candidate
@@ -96,14 +98,14 @@ def resolve_by_invitation(
 
 
 def bind_identity(
-    session: Session, user: Operator, identity: OidcIdentity, audit: AuditContext
+    session: Session, user: Member, identity: OidcIdentity, audit: AuditContext
 ) -> None:
-    """Bind an operator to an identity, and delete their unused links in favour of the provider."""
+    """Bind a member to an identity, and delete their unused links in favour of the provider."""
     with retry_on_duplicate():
         result = change_rows(
             session,
-            update(Member)
-            .filter_by(operator_id=user.id, oidc_hash=None)
+            update(models.members.Member)
+            .filter_by(member_id=user.id, oidc_hash=None)
             .values(
                 oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
             ),
@@ -112,7 +114,7 @@ def bind_identity(
         raise RetryTransaction
     delete_unused_links(session, user)
     reason = f"linked {user.email} to the subject {identity.subject} at {identity.issuer}"
-    record(session, user.tenant_id, audit, Action.OPERATOR_BIND, user.public_id, reason=reason)
+    record(session, user.tenant_id, audit, Action.MEMBER_BIND, user.public_id, reason=reason)
 
 
 def missing_email_reason(identity: OidcIdentity) -> UnknownUserReason:
@@ -126,39 +128,39 @@ _RANK = {Role.OPERATOR: 0, Role.TENANT_ADMIN: 1, Role.PLATFORM_ADMIN: 2}
 
 def resolve_by_groups(
     session: Session, identity: OidcIdentity, groups: GroupMapping, audit: AuditContext
-) -> list[Operator] | UnknownUserReason:
-    """Update the identity's operators to match its groups, and return the enabled ones."""
+) -> list[Member] | UnknownUserReason:
+    """Update the identity's members to match its groups, and return the enabled ones."""
     if identity.groups_omitted:  # The groups are unknown, so existing sessions are left alone.
         return UnknownUserReason.TOO_MANY_GROUPS
     roles = _resolve_roles(session, identity, groups)
-    bound = find_bound_operators(session, identity.key)
+    bound = find_bound_members(session, identity.key)
     for existing in bound:
         if existing.tenant_id not in roles:
             _remove_access(session, existing, audit)
     if not roles:
         return UnknownUserReason.NO_GROUP
     by_tenant = {existing.tenant_id: existing for existing in bound}
-    operators: list[Operator] = []
+    members: list[Member] = []
     failure = UnknownUserReason.DISABLED
     for tenant_id, role in roles.items():
-        user = by_tenant.get(tenant_id) or _provision_operator(
+        user = by_tenant.get(tenant_id) or _provision_member(
             session, identity, tenant_id, role=role, audit=audit
         )
         if isinstance(user, UnknownUserReason):
             failure = user
         elif not user.is_locked_out:
-            operators.append(
+            members.append(
                 user if user.role is role else change_role(session, user, role, audit=audit)
             )
-    return sorted(operators, key=lambda existing: existing.id) or failure
+    return sorted(members, key=lambda existing: existing.id) or failure
 
 
-def _remove_access(session: Session, user: Operator, audit: AuditContext) -> None:
-    """End the operator's sessions, and stop the user's other sessions from switching to it."""
+def _remove_access(session: Session, user: Member, audit: AuditContext) -> None:
+    """End the member's sessions, and stop the user's other sessions from switching to it."""
     if delete_sessions(session, user):
         reason = "the user is no longer in a group that has a role in this tenant"
         record(session, user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason)
-    update_operator(session, user, signed_in_at=None)
+    update_member(session, user, signed_in_at=None)
 
 
 def _resolve_roles(
@@ -185,33 +187,31 @@ def _resolve_roles(
     return roles
 
 
-def _provision_operator(
+def _provision_member(
     session: Session,
     identity: OidcIdentity,
     tenant_id: bytes | None,
     *,
     role: Role,
     audit: AuditContext,
-) -> Operator | UnknownUserReason:
-    """Bind the tenant's operator with this email address, creating the operator if needed."""
+) -> Member | UnknownUserReason:
+    """Bind the tenant's member with this email address, creating the member if needed."""
     address = identity.verified_email
     if address is None:
         return missing_email_reason(identity)
-    existing = lookup_operator(session, address, tenant_id)
+    existing = find_member_by_email(session, address, tenant_id)
     if existing and existing.subject_key is not None:
         return UnknownUserReason.TAKEN
     is_suspended = tenant_id and load_tenant_status(session, tenant_id) is not TenantStatus.ACTIVE
     if is_suspended or (existing and existing.is_locked_out):
         return UnknownUserReason.DISABLED
-    candidate = existing or invite_operator(
-        session, tenant_id, email=address, role=role, audit=audit
-    )
+    candidate = existing or create_member(session, tenant_id, email=address, role=role, audit=audit)
     bind_identity(session, candidate, identity, audit)
     return candidate
 
 
 class OidcFailure(StrEnum):
-    """A login failure that concerns neither the `state` parameter nor the mapping to an operator."""
+    """A login failure that concerns neither the `state` parameter nor the mapping to a member."""
 
     DENIED = "denied"  # The provider or the user denied the request.
     PROVIDER = "provider"  # The call to the provider failed.
@@ -261,12 +261,12 @@ class LoginSucceeded:
 
     Attributes:
         token: The new value of the session cookie.
-        has_multiple_operators: The user is an operator in more than one tenant.
+        has_multiple_members: The user is a member in more than one tenant.
     """
 
     token: str
     return_path: str
-    has_multiple_operators: bool = False
+    has_multiple_members: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,15 +301,15 @@ def sign_in_identity(
     `authenticated_ago` is the time since the provider authenticated the user, if it is known.
     """
     identity_audit = _with_claimed_actor(audit, identity)
-    operators = (
+    members = (
         resolve_by_invitation(session, identity, identity_audit)
         if groups is None
         else resolve_by_groups(session, identity, groups, identity_audit)
     )
-    if isinstance(operators, UnknownUserReason):
-        note = _explain_refusal(operators, identity)
-        return reject_login(session, operators, audit=audit, identity=identity, note=note)
-    user = operators[0]
+    if isinstance(members, UnknownUserReason):
+        note = _explain_refusal(members, identity)
+        return reject_login(session, members, audit=audit, identity=identity, note=note)
+    user = members[0]
     sessions.end_session(session, replaces, audit=audit)
     token = sessions.begin_session(
         session,
@@ -319,9 +319,9 @@ def sign_in_identity(
         authenticated_ago=authenticated_ago,
         audit=audit,
     )
-    for candidate in operators:
+    for candidate in members:
         mark_signed_in(session, candidate)
-    return LoginSucceeded(token, return_path, has_multiple_operators=len(operators) > 1)
+    return LoginSucceeded(token, return_path, has_multiple_members=len(members) > 1)
 
 
 def _explain_refusal(reason: UnknownUserReason, identity: OidcIdentity) -> str | None:
@@ -366,51 +366,49 @@ def reauthenticate_identity(
     signed_in = sessions.resume_session(session, session_token)
     if signed_in is None or signed_in.session_id != login_state.session_id:
         return reject(OidcFailure.SESSION_OVER)
-    if signed_in.operator.subject_key != identity.key:
-        return reject(OidcFailure.OTHER_PERSON, user=signed_in.operator)
+    if signed_in.member.subject_key != identity.key:
+        return reject(OidcFailure.OTHER_PERSON, user=signed_in.member)
     if groups is not None:
-        operators = resolve_by_groups(
-            session, identity, groups, _with_claimed_actor(audit, identity)
-        )
-        if isinstance(operators, UnknownUserReason):
-            return reject(operators)
-        if signed_in.operator not in operators:
+        members = resolve_by_groups(session, identity, groups, _with_claimed_actor(audit, identity))
+        if isinstance(members, UnknownUserReason):
+            return reject(members)
+        if signed_in.member not in members:
             return reject(OidcFailure.SESSION_OVER)
     started_at = to_unix_time(login_state.began_at)
     earliest, latest = started_at - SKEW_SECONDS, login_state.now + SKEW_SECONDS
     if auth_time is None:
-        return reject(OidcFailure.NO_AUTH_TIME, user=signed_in.operator)
+        return reject(OidcFailure.NO_AUTH_TIME, user=signed_in.member)
     if not int(earliest) <= auth_time <= latest:
-        return reject(OidcFailure.NOT_REAUTHENTICATED, user=signed_in.operator)
+        return reject(OidcFailure.NOT_REAUTHENTICATED, user=signed_in.member)
     token = sessions.enter_sudo_mode(
         session, signed_in, method=sessions.LoginMethod.OIDC, audit=audit
     )
     return LoginSucceeded(token, login_state.return_path)
 
 
-def list_other_operators(session: Session, signed_in: sessions.SignedIn) -> list[Operator]:
-    """Return the user's operators in other tenants that a login has confirmed during this session."""
-    key = signed_in.operator.subject_key
+def list_other_members(session: Session, signed_in: sessions.SignedIn) -> list[Member]:
+    """Return the user's members in other tenants that a login has confirmed during this session."""
+    key = signed_in.member.subject_key
     if key is None or signed_in.method is not sessions.LoginMethod.OIDC:
         return []
-    confirmed = Member.signed_in_at >= signed_in.created_at
-    operators = find_bound_operators(session, key, confirmed)
+    confirmed = models.members.Member.signed_in_at >= signed_in.created_at
+    members = find_bound_members(session, key, confirmed)
     return [
         candidate
-        for candidate in operators
-        if candidate.id != signed_in.operator.id
-        and candidate.status is OperatorStatus.ACTIVE
+        for candidate in members
+        if candidate.id != signed_in.member.id
+        and candidate.status is MemberStatus.ACTIVE
         and not candidate.tenant_suspended
     ]
 
 
-def switch_to_operator(
+def switch_to_member(
     session: Session, signed_in: sessions.SignedIn, public_id: str, *, audit: AuditContext
 ) -> str:
-    """Switch to another of the user's operators and return the new cookie. Raises NotFound."""
-    for candidate in list_other_operators(session, signed_in):
+    """Switch to another of the user's members and return the new cookie. Raises NotFound."""
+    for candidate in list_other_members(session, signed_in):
         if candidate.public_id == public_id:
-            return sessions.switch_operator(session, signed_in, candidate, audit=audit)
+            return sessions.switch_member(session, signed_in, candidate, audit=audit)
     raise NotFound
 
 
@@ -420,7 +418,7 @@ def reject_login(
     *,
     audit: AuditContext,
     identity: OidcIdentity | None = None,
-    user: Operator | None = None,
+    user: Member | None = None,
     note: str | None = None,
 ) -> LoginFailed:
     """Audit and count a failed login. `note` adds details for the audit log only."""
@@ -429,7 +427,7 @@ def reject_login(
     description = _AUDIT_REASONS[failure] if note is None else f"{_AUDIT_REASONS[failure]}: {note}"
     if identity is not None:
         audit = _with_claimed_actor(audit, identity)
-    sessions.record_operator_refusal(session, user, audit, Action.SIGNIN_REFUSE, description)
+    sessions.record_member_refusal(session, user, audit, Action.SIGNIN_REFUSE, description)
     return LoginFailed(failure, None if identity is None else identity.email, description)
 
 

@@ -1,7 +1,7 @@
-"""Store, list, rename and remove the passkeys (WebAuthn credentials) of operators.
+"""Store, list, rename and remove the passkeys (WebAuthn credentials) of members.
 
-A passkey belongs to one operator, and so to one tenant. Email addresses are not verified, so
-operators with the same address in other tenants never share it. `relying_party.py` verifies what
+A passkey belongs to one member, and so to one tenant. Email addresses are not verified, so
+members with the same address in other tenants never share it. `relying_party.py` verifies what
 browsers send.
 """
 
@@ -16,7 +16,7 @@ from sqlalchemy import delete, insert, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ValidationFailed
@@ -26,7 +26,7 @@ from restante.storage.loading import RowLoader, change_rows
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 MAX_PASSKEYS = 20
-"""The number of passkeys that one operator can have."""
+"""The number of passkeys that one member can have."""
 MAX_NAME_LENGTH = 64
 
 
@@ -49,10 +49,10 @@ class Credential:
 
 @dataclass(frozen=True, slots=True)
 class Passkey:
-    """A stored passkey. `used_at` is None until it has authenticated its operator."""
+    """A stored passkey. `used_at` is None until it has authenticated its member."""
 
     id: bytes
-    operator_id: bytes
+    member_id: bytes
     name: str
     credential: Credential
     created_at: datetime
@@ -72,9 +72,9 @@ def check_passkey_name(text: str) -> str:
     return name
 
 
-def list_passkeys(session: Session, owner: Operator) -> list[Passkey]:
-    """Return an operator's passkeys for all host names, oldest first."""
-    return _load(session, models.members.Passkey.operator_id == owner.id)
+def list_passkeys(session: Session, owner: Member) -> list[Passkey]:
+    """Return a member's passkeys for all host names, oldest first."""
+    return _load(session, models.members.Passkey.member_id == owner.id)
 
 
 def find_passkey(session: Session, credential_id: bytes) -> Passkey | None:
@@ -85,7 +85,7 @@ def find_passkey(session: Session, credential_id: bytes) -> Passkey | None:
 
 
 def add_passkey(
-    session: Session, owner: Operator, credential: Credential, *, name: str, audit: AuditContext
+    session: Session, owner: Member, credential: Credential, *, name: str, audit: AuditContext
 ) -> None:
     """Store a verified credential. The caller has checked the name, and that the id is new."""
     passkey_id = new_id()
@@ -93,7 +93,7 @@ def add_passkey(
         session.execute(
             insert(models.members.Passkey).values(
                 passkey_id=passkey_id,
-                operator_id=owner.id,
+                member_id=owner.id,
                 name=name,
                 rp_id=credential.rp_id,
                 credential_id=credential.id,
@@ -119,9 +119,9 @@ def record_use(session: Session, used: Passkey, sign_count: int) -> None:
 
 
 def rename_passkey(
-    session: Session, owner: Operator, public_id: str, name: str, *, audit: AuditContext
+    session: Session, owner: Member, public_id: str, name: str, *, audit: AuditContext
 ) -> None:
-    """Rename one of an operator's passkeys. Raises NotFound or ValidationFailed."""
+    """Rename one of a member's passkeys. Raises NotFound or ValidationFailed."""
     found, name = _get(session, owner, public_id), check_passkey_name(name)
     if name != found.name:
         session.execute(
@@ -132,20 +132,18 @@ def rename_passkey(
         _record_change(session, Action.PASSKEY_RENAME, owner, found.id, name=name, audit=audit)
 
 
-def remove_passkey(
-    session: Session, owner: Operator, public_id: str, *, audit: AuditContext
-) -> None:
-    """Remove one of an operator's passkeys. Raises NotFound."""
+def remove_passkey(session: Session, owner: Member, public_id: str, *, audit: AuditContext) -> None:
+    """Remove one of a member's passkeys. Raises NotFound."""
     _remove(session, owner, _get(session, owner, public_id), audit)
 
 
-def remove_all_passkeys(session: Session, owner: Operator, *, audit: AuditContext) -> None:
-    """Remove all of an operator's passkeys."""
+def remove_all_passkeys(session: Session, owner: Member, *, audit: AuditContext) -> None:
+    """Remove all of a member's passkeys."""
     for found in list_passkeys(session, owner):
         _remove(session, owner, found, audit)
 
 
-def _remove(session: Session, owner: Operator, found: Passkey, audit: AuditContext) -> None:
+def _remove(session: Session, owner: Member, found: Passkey, audit: AuditContext) -> None:
     result = change_rows(
         session, delete(models.members.Passkey).where(models.members.Passkey.passkey_id == found.id)
     )
@@ -155,7 +153,7 @@ def _remove(session: Session, owner: Operator, found: Passkey, audit: AuditConte
         )
 
 
-def _get(session: Session, owner: Operator, public_id: str) -> Passkey:
+def _get(session: Session, owner: Member, public_id: str) -> Passkey:
     passkey_id = decode_id(Prefix.PASSKEY, public_id)
     for found in list_passkeys(session, owner):
         if found.id == passkey_id:
@@ -182,7 +180,7 @@ def _load(session: Session, condition: Any) -> list[Passkey]:
 def _record_change(
     session: Session,
     action: Action,
-    owner: Operator,
+    owner: Member,
     passkey_id: bytes,
     *,
     name: str,

@@ -1,7 +1,7 @@
-"""Register passkeys, and sign operators in with them (WebAuthn Level 3, section 7).
+"""Register passkeys, and sign members in with them (WebAuthn Level 3, section 7).
 
 Passkeys are discoverable and must verify the user, for example with a fingerprint or a PIN. The user
-handle is the operator's id. Attestation is not requested, so any authenticator is accepted.
+handle is the member's id. Attestation is not requested, so any authenticator is accepted.
 
 A rejected response is returned, not raised, so that the caller commits its audit entry.
 """
@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from webauthn import helpers
 from webauthn.helpers import structs
 
-from restante.accounts.operators import Operator, get_operator, lock_operator, mark_signed_in
+from restante.accounts.members import Member, get_member, lock_member, mark_signed_in
 from restante.audit.entries import Action, AuditContext
 from restante.auth.login import passkeys, sessions
 from restante.auth.login.passkey_challenges import (
@@ -45,7 +45,7 @@ class PasskeyFailure(StrEnum):
     INVALID = "the passkey's response could not be verified"
     CHALLENGE = "the passkey challenge has expired, was already used or is for another request"
     UNKNOWN = "unknown passkey"
-    OTHER_OPERATOR = "the passkey belongs to another member"
+    OTHER_MEMBER = "the passkey belongs to another member"
     COUNTER = "the passkey's signature counter did not increase, so it may have been cloned"
     LOCKED_OUT = "the member is disabled, or the tenant is suspended"
     DUPLICATE = "the passkey is already registered"
@@ -67,9 +67,9 @@ class PasskeyResponse:
 
 
 class _Rejected(Exception):
-    """A failed check. `owner` is the operator that the audit entry names, if known."""
+    """A failed check. `owner` is the member that the audit entry names, if known."""
 
-    def __init__(self, failure: PasskeyFailure, owner: Operator | None = None) -> None:
+    def __init__(self, failure: PasskeyFailure, owner: Member | None = None) -> None:
         super().__init__(failure)
         self.failure = failure
         self.owner = owner
@@ -86,12 +86,12 @@ class RelyingParty:
         self.id = urlsplit(public_url).hostname or ""
         self._challenges = Challenges(secret_keys)
 
-    def list_usable(self, session: Session, owner: Operator) -> list[Passkey]:
-        """Return the operator's passkeys that were created for the current host name."""
+    def list_usable(self, session: Session, owner: Member) -> list[Passkey]:
+        """Return the member's passkeys that were created for the current host name."""
         stored = passkeys.list_passkeys(session, owner)
         return [passkey for passkey in stored if passkey.credential.rp_id == self.id]
 
-    def start_registration(self, session: Session, owner: Operator, cookie: str) -> dict[str, Any]:
+    def start_registration(self, session: Session, owner: Member, cookie: str) -> dict[str, Any]:
         """Return the options for `navigator.credentials.create()`, with bytes in base64url."""
         # Browsers list passkeys by this name, which is how a person chooses between tenants.
         label = f"{owner.email} ({owner.tenant_name or 'platform'})"
@@ -111,11 +111,11 @@ class RelyingParty:
         return helpers.options_to_json_dict(options)
 
     def start_authentication(
-        self, session: Session, owner: Operator | None, cookie: str
+        self, session: Session, owner: Member | None, cookie: str
     ) -> dict[str, Any]:
         """Return the options for `navigator.credentials.get()`, with bytes in base64url.
 
-        `owner` is the operator who re-authenticates, or None for a sign-in.
+        `owner` is the member who re-authenticates, or None for a sign-in.
         """
         ceremony = Ceremony.SIGN_IN if owner is None else Ceremony.REAUTHENTICATE
         options = webauthn.generate_authentication_options(
@@ -136,10 +136,10 @@ class RelyingParty:
         name: str,
         audit: AuditContext,
     ) -> PasskeyFailure | None:
-        """Add a passkey to the signed-in operator. Return None on success.
+        """Add a passkey to the signed-in member. Return None on success.
 
         Raises:
-            SudoRequired: The operator has not authenticated recently.
+            SudoRequired: The member has not authenticated recently.
             ValidationFailed: The name is invalid.
             NotFound: The session has just been ended.
         """
@@ -147,7 +147,7 @@ class RelyingParty:
             raise SudoRequired
         name = passkeys.check_passkey_name(name)
         # A recovery holds this lock too, so a session that it ends cannot leave a passkey behind.
-        owner = lock_operator(session, signed_in.operator.id)
+        owner = lock_member(session, signed_in.member.id)
         if sessions.resume_session(session, response.cookie, extend=False) is None:
             raise NotFound
         try:
@@ -166,7 +166,7 @@ class RelyingParty:
         user_agent: str | None = None,
         replaces: str | None = None,
     ) -> str | PasskeyFailure:
-        """Create a session for the passkey's operator, and return its new cookie value.
+        """Create a session for the passkey's member, and return its new cookie value.
 
         The session whose cookie value is `replaces` is ended.
         """
@@ -190,19 +190,19 @@ class RelyingParty:
         *,
         audit: AuditContext,
     ) -> str | PasskeyFailure:
-        """Enter sudo mode with one of the operator's own passkeys. Return the new cookie value."""
+        """Enter sudo mode with one of the member's own passkeys. Return the new cookie value."""
         try:
-            self._authenticate(session, response, signed_in.operator)
+            self._authenticate(session, response, signed_in.member)
         except _Rejected as rejected:
             return _record_rejection(
-                session, Action.SIGNIN_REFUSE, rejected.failure, signed_in.operator, audit
+                session, Action.SIGNIN_REFUSE, rejected.failure, signed_in.member, audit
             )
         return sessions.enter_sudo_mode(
             session, signed_in, method=sessions.LoginMethod.PASSKEY, audit=audit
         )
 
     def _verify_registration(
-        self, session: Session, owner: Operator, response: PasskeyResponse
+        self, session: Session, owner: Member, response: PasskeyResponse
     ) -> Credential:
         try:
             parsed = helpers.parse_registration_credential_json(response.credential)
@@ -235,9 +235,9 @@ class RelyingParty:
         return Credential(self.id, verified.credential_id, public_key, verified.sign_count)
 
     def _authenticate(
-        self, session: Session, response: PasskeyResponse, expected: Operator | None
-    ) -> Operator:
-        """Verify an assertion and return its operator, locked. `expected` is None for a sign-in."""
+        self, session: Session, response: PasskeyResponse, expected: Member | None
+    ) -> Member:
+        """Verify an assertion and return its member, locked. `expected` is None for a sign-in."""
         try:
             parsed = helpers.parse_authentication_credential_json(response.credential)
             challenge = _read_challenge(parsed.response.client_data_json)
@@ -249,14 +249,14 @@ class RelyingParty:
         passkey = passkeys.find_passkey(session, parsed.raw_id)
         if passkey is None or passkey.credential.rp_id != self.id:
             raise _Rejected(PasskeyFailure.UNKNOWN)
-        if expected is not None and passkey.operator_id != expected.id:
-            raise _Rejected(PasskeyFailure.OTHER_OPERATOR)
+        if expected is not None and passkey.member_id != expected.id:
+            raise _Rejected(PasskeyFailure.OTHER_MEMBER)
         # An authenticator may omit the user handle only if the request listed the credentials.
         handle = parsed.response.user_handle or (expected and expected.id)
         sign_count = self._verify_signature(parsed, challenge, passkey.credential)
-        if sign_count is None or handle != passkey.operator_id:
-            raise _Rejected(PasskeyFailure.INVALID, get_operator(session, passkey.operator_id))
-        owner = lock_operator(session, passkey.operator_id)
+        if sign_count is None or handle != passkey.member_id:
+            raise _Rejected(PasskeyFailure.INVALID, get_member(session, passkey.member_id))
+        owner = lock_member(session, passkey.member_id)
         if passkey.credential.sign_count and sign_count <= passkey.credential.sign_count:
             raise _Rejected(PasskeyFailure.COUNTER, owner)
         if owner.is_locked_out:
@@ -285,7 +285,7 @@ class RelyingParty:
             return None
 
     def _describe_passkeys(
-        self, session: Session, owner: Operator
+        self, session: Session, owner: Member
     ) -> list[structs.PublicKeyCredentialDescriptor]:
         return [
             structs.PublicKeyCredentialDescriptor(id=passkey.credential.id)
@@ -305,10 +305,10 @@ def _record_rejection(
     session: Session,
     action: Action,
     failure: PasskeyFailure,
-    owner: Operator | None,
+    owner: Member | None,
     audit: AuditContext,
 ) -> PasskeyFailure:
     if failure not in (PasskeyFailure.COUNTER, PasskeyFailure.LOCKED_OUT):
         limit_sign_in_guesses(session, audit.address)
-    sessions.record_operator_refusal(session, owner, audit, action, failure.value)
+    sessions.record_member_refusal(session, owner, audit, action, failure.value)
     return failure

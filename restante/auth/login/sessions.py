@@ -1,4 +1,4 @@
-"""Create, resume and end the console sessions of operators.
+"""Create, resume and end the console sessions of members.
 
 Sessions are database rows, so signing out or revoking one takes effect on every node at once. The
 cookie holds 256 random bits, stored as a SHA-256 hash. It gets a new value whenever the session's
@@ -17,19 +17,20 @@ from typing import Any
 from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import (
-    OPERATORS,
-    Operator,
-    OperatorStatus,
+from restante import models
+from restante.accounts.members import (
+    MEMBERS,
+    Member,
+    MemberStatus,
     delete_device_links,
-    select_operators,
+    select_members,
 )
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound
 from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.models.members import Member, MemberSession
+from restante.models.members import MemberSession
 from restante.permissions.roles import PermissionDenied
 from restante.storage.clock import database_now
 from restante.storage.loading import RowLoader, change_rows
@@ -40,16 +41,16 @@ TOUCH_INTERVAL = timedelta(minutes=1)
 
 _SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
 _MAX_USER_AGENT_LENGTH = 512
-_COLLEAGUE = Member.__table__.alias("colleague")
+_COLLEAGUE = models.members.Member.__table__.alias("colleague")
 _HAS_COLLEAGUES = exists().where(
-    _COLLEAGUE.c.tenant_id.is_not_distinct_from(Member.tenant_id),
-    _COLLEAGUE.c.operator_id != Member.operator_id,
-    _COLLEAGUE.c.status != OperatorStatus.DISABLED.value,
+    _COLLEAGUE.c.tenant_id.is_not_distinct_from(models.members.Member.tenant_id),
+    _COLLEAGUE.c.member_id != models.members.Member.member_id,
+    _COLLEAGUE.c.status != MemberStatus.DISABLED.value,
 )
 
 
 class LoginMethod(StrEnum):
-    """The way an operator authenticated."""
+    """The way a member authenticated."""
 
     LINK = "link"  # A link from the command line.
     CONSOLE_LINK = "console"  # An invitation, a recovery link or a link for another device.
@@ -59,16 +60,16 @@ class LoginMethod(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SignedIn:
-    """A live session and its operator.
+    """A live session and its member.
 
     Attributes:
-        sudo_at: When the operator last authenticated.
+        sudo_at: When the member last authenticated.
         in_sudo_mode: Whether that was recent enough for sensitive actions.
         is_only_member: Whether the tenant has no other active or invited member.
     """
 
     session_id: bytes
-    operator: Operator
+    member: Member
     method: LoginMethod
     created_at: datetime
     sudo_at: datetime | None
@@ -77,7 +78,7 @@ class SignedIn:
 
     @property
     def is_from_device_link(self) -> bool:
-        """Whether the operator last authenticated on another device, before this session began."""
+        """Whether the member last authenticated on another device, before this session began."""
         is_earlier = self.sudo_at is not None and self.sudo_at < self.created_at
         return is_earlier and self.method is LoginMethod.CONSOLE_LINK
 
@@ -87,7 +88,7 @@ _SESSIONS = RowLoader(SignedIn, MemberSession.__table__)
 
 @dataclass(frozen=True, slots=True)
 class SessionSummary:
-    """A session as it appears in a list of an operator's sessions."""
+    """A session as it appears in a list of a member's sessions."""
 
     session_id: bytes
     method: LoginMethod
@@ -118,14 +119,14 @@ def _require_method(session: Session, method: LoginMethod) -> None:
 
 def begin_session(
     session: Session,
-    user: Operator,
+    user: Member,
     *,
     method: LoginMethod,
     user_agent: str | None = None,
     authenticated_ago: timedelta | None = timedelta(0),
     audit: AuditContext = IN_PROCESS,
 ) -> str:
-    """Create a session for an operator, and return the cookie value.
+    """Create a session for a member, and return the cookie value.
 
     Sudo mode runs from the time of authentication. If that time is unknown, pass
     `authenticated_ago=None`, and the session starts without sudo mode.
@@ -140,7 +141,7 @@ def begin_session(
         insert(MemberSession).values(
             session_id=session_id,
             token_hash=hash_secret(token),
-            operator_id=user.id,
+            member_id=user.id,
             method=method.value,
             created_at=now,
             seen_at=now,
@@ -178,18 +179,18 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
     in_sudo_mode = row.sudo_at is not None and row.sudo_at > sudo_after
     return _SESSIONS.build(
         row,
-        operator=OPERATORS.build(row),
+        member=MEMBERS.build(row),
         in_sudo_mode=in_sudo_mode,
         is_only_member=not row.has_colleagues,
     )
 
 
-def find_timed_out_operator(session: Session, token: str) -> Operator | None:
-    """Return the operator of a session that timed out. Return None if it is live, ended or unknown."""
+def find_timed_out_member(session: Session, token: str) -> Member | None:
+    """Return the member of a session that timed out. Return None if it is live, ended or unknown."""
     row = _find_session(session, token)
     if row is None or not _may_use_session(session, row):
         return None
-    return OPERATORS.build(row) if row.expires_at <= database_now(session) else None
+    return MEMBERS.build(row) if row.expires_at <= database_now(session) else None
 
 
 def end_session(session: Session, token: str | None, *, audit: AuditContext = IN_PROCESS) -> None:
@@ -197,28 +198,28 @@ def end_session(session: Session, token: str | None, *, audit: AuditContext = IN
     row = _find_session(session, token)
     if row is None:
         return
-    delete_device_links(session, OPERATORS.build(row).id)
+    delete_device_links(session, MEMBERS.build(row).id)
     statement = delete(MemberSession).where(MemberSession.session_id == row.session_id)
     if change_rows(session, statement):
-        _record(session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit)
+        _record(session, Action.SESSION_END, MEMBERS.build(row), row.session_id, audit)
 
 
-def list_sessions(session: Session, operator_id: bytes) -> list[SessionSummary]:
-    """Return an operator's live sessions, newest first."""
+def list_sessions(session: Session, member_id: bytes) -> list[SessionSummary]:
+    """Return a member's live sessions, newest first."""
     columns = MemberSession
     is_live = columns.expires_at > database_now(session)
-    query = _SUMMARIES.select().where(columns.operator_id == operator_id, is_live)
+    query = _SUMMARIES.select().where(columns.member_id == member_id, is_live)
     return _SUMMARIES.all(session, query.order_by(columns.session_id.desc()))
 
 
 def revoke_session(
-    session: Session, user: Operator, public_id: str, *, audit: AuditContext = IN_PROCESS
+    session: Session, user: Member, public_id: str, *, audit: AuditContext = IN_PROCESS
 ) -> None:
-    """End one of an operator's sessions by its `ses_…` id. Raises NotFound if there is none."""
+    """End one of a member's sessions by its `ses_…` id. Raises NotFound if there is none."""
     session_id = decode_id(Prefix.SESSION, public_id)
     delete_device_links(session, user.id)
     result = change_rows(
-        session, delete(MemberSession).filter_by(session_id=session_id, operator_id=user.id)
+        session, delete(MemberSession).filter_by(session_id=session_id, member_id=user.id)
     )
     if session_id is None or not result:
         raise NotFound
@@ -227,15 +228,15 @@ def revoke_session(
 
 def revoke_all_sessions(
     session: Session,
-    user: Operator,
+    user: Member,
     *,
     except_id: bytes | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> int:
-    """End all of an operator's sessions except `except_id`, and return how many ended."""
+    """End all of a member's sessions except `except_id`, and return how many ended."""
     delete_device_links(session, user.id)
     conditions = [
-        MemberSession.operator_id == user.id,
+        MemberSession.member_id == user.id,
         MemberSession.expires_at > database_now(session),
     ]
     if except_id is not None:
@@ -245,7 +246,7 @@ def revoke_all_sessions(
     session.execute(
         delete(MemberSession).where(
             MemberSession.session_id.in_(ended),
-            MemberSession.operator_id == user.id,
+            MemberSession.member_id == user.id,
         )
     )
     for session_id in ended:
@@ -254,35 +255,35 @@ def revoke_all_sessions(
     return len(ended)
 
 
-def record_operator_refusal(
-    session: Session, user: Operator | None, audit: AuditContext, action: Action, reason: str
+def record_member_refusal(
+    session: Session, user: Member | None, audit: AuditContext, action: Action, reason: str
 ) -> None:
-    """Audit a refused sign-in or passkey. Without a known operator, it goes to the platform's log."""
+    """Audit a refused sign-in or passkey. Without a known member, it goes to the platform's log."""
     tenant_id, target = (None, None) if user is None else (user.tenant_id, user.public_id)
     record_refusal(session, tenant_id, audit, action, target, reason=reason)
 
 
 def _find_session(session: Session, token: str | None) -> Any:
-    """Return the row of a cookie's session with its operator, even if it has expired, or None."""
+    """Return the row of a cookie's session with its member, even if it has expired, or None."""
     if token is None:
         return None
     columns = MemberSession
     query = (
-        select_operators(
+        select_members(
             _HAS_COLLEAGUES.label("has_colleagues"),
             *_SESSIONS.columns,
             columns.seen_at,
             columns.expires_at,
         )
-        .join(MemberSession, columns.operator_id == Member.operator_id)
+        .join(MemberSession, columns.member_id == models.members.Member.member_id)
         .where(columns.token_hash == hash_secret(token))
     )
     return session.execute(query).one_or_none()
 
 
 def _may_use_session(session: Session, row: Any) -> bool:
-    user = OPERATORS.build(row)
-    is_active = user.status is OperatorStatus.ACTIVE and not user.tenant_suspended
+    user = MEMBERS.build(row)
+    is_active = user.status is MemberStatus.ACTIVE and not user.tenant_suspended
     return is_active and accepts_method(session, row.method)
 
 
@@ -294,22 +295,22 @@ def _compute_expiry(session: Session, *, created_at: datetime, seen_at: datetime
 def _record(
     session: Session,
     action: Action,
-    user: Operator,
+    user: Member,
     session_id: bytes,
     audit: AuditContext,
     *,
     reason: str | None = None,
 ) -> None:
-    """Audit an action that an operator took on their own session."""
+    """Audit an action that a member took on their own session."""
     target = encode_id(Prefix.SESSION, session_id)
-    operator_audit = replace(audit, actor=user.actor)
-    record(session, user.tenant_id, operator_audit, action, target, reason=reason)
+    member_audit = replace(audit, actor=user.actor)
+    record(session, user.tenant_id, member_audit, action, target, reason=reason)
 
 
 def enter_sudo_mode(
     session: Session, signed_in: SignedIn, *, method: LoginMethod, audit: AuditContext = IN_PROCESS
 ) -> str:
-    """Start sudo mode for an operator who has just re-authenticated. Return the new cookie value.
+    """Start sudo mode for a member who has just re-authenticated. Return the new cookie value.
 
     The session's maximum lifetime does not change.
 
@@ -319,16 +320,16 @@ def enter_sudo_mode(
     """
     _require_method(session, method)
     token = _update_with_new_token(session, signed_in, sudo_at=database_now(session))
-    _record(session, Action.SESSION_SUDO, signed_in.operator, signed_in.session_id, audit)
+    _record(session, Action.SESSION_SUDO, signed_in.member, signed_in.session_id, audit)
     return token
 
 
-def switch_operator(
-    session: Session, signed_in: SignedIn, other: Operator, *, audit: AuditContext = IN_PROCESS
+def switch_member(
+    session: Session, signed_in: SignedIn, other: Member, *, audit: AuditContext = IN_PROCESS
 ) -> str:
-    """Switch the session to the same person's operator in another tenant. Return the new cookie."""
-    token = _update_with_new_token(session, signed_in, operator_id=other.id)
-    _record(session, Action.SESSION_END, signed_in.operator, signed_in.session_id, audit)
+    """Switch the session to the same person's member in another tenant. Return the new cookie."""
+    token = _update_with_new_token(session, signed_in, member_id=other.id)
+    _record(session, Action.SESSION_END, signed_in.member, signed_in.session_id, audit)
     reason = f"switched tenant (signed in with {signed_in.method})"
     _record(session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason)
     return token
@@ -339,7 +340,7 @@ def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any)
     result = change_rows(
         session,
         update(MemberSession)
-        .filter_by(session_id=signed_in.session_id, operator_id=signed_in.operator.id)
+        .filter_by(session_id=signed_in.session_id, member_id=signed_in.member.id)
         .values(token_hash=hash_secret(token), **values),
     )
     if not result:

@@ -1,4 +1,4 @@
-"""The operator's side of a browser login: choose an agent and its scopes, then approve or deny.
+"""The member's side of a browser login: choose an agent and its scopes, then approve or deny.
 
 The rules are those of `device_approval`, except that scopes which the agent lacks are left out.
 """
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from sqlalchemy.orm import Session
 
 from restante.accounts.grants import get_grants
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action, abbreviate
 from restante.auth.audiences import Audience
@@ -32,7 +32,7 @@ _SUGGESTED_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, 
 
 @dataclass(frozen=True, slots=True)
 class LoginRequest:
-    """A client's validated request. `scopes` is empty if the client leaves them to the operator."""
+    """A client's validated request. `scopes` is empty if the client leaves them to the member."""
 
     client: LoginClient
     redirect_uri: str
@@ -51,7 +51,7 @@ class LoginRequest:
 
 @dataclass(frozen=True, slots=True)
 class ScopeOffer:
-    """The scopes that an operator can give to a login as one agent.
+    """The scopes that a member can give to a login as one agent.
 
     Attributes:
         scopes: The agent's scopes. If the client requested scopes, only those are included.
@@ -68,7 +68,7 @@ class ScopeOffer:
 
 @dataclass(frozen=True, slots=True)
 class Approval:
-    """An operator's approval of a login, for which an authorization code can be issued."""
+    """A member's approval of a login, for which an authorization code can be issued."""
 
     request: LoginRequest
     tenant_id: bytes
@@ -78,7 +78,7 @@ class Approval:
 
 
 def offer_scopes(
-    session: Session, admin: Administrator, request: LoginRequest, principal_id: bytes
+    session: Session, admin: AdminCaller, request: LoginRequest, principal_id: bytes
 ) -> ScopeOffer:
     """Return the scopes that the login can get as this agent.
 
@@ -106,14 +106,14 @@ def offer_scopes(
 
 def approve_login(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     request: LoginRequest,
     *,
-    operator_id: bytes,
+    member_id: bytes,
     principal_id: bytes,
     scopes: Collection[str],
 ) -> Approval:
-    """Check and audit the operator's choice of an agent and its scopes.
+    """Check and audit the member's choice of an agent and its scopes.
 
     Raises:
         NotFound: The agent is not an active agent of the administrator's tenant.
@@ -124,10 +124,10 @@ def approve_login(
     keep_client(session, request.client.client_id, APPROVED_LIFETIME)
     reason = f"{request.describe()}: {' '.join(chosen)}"
     admin.record(session, Action.CLIENT_APPROVE, offer.agent_id, reason=reason)
-    return Approval(request, admin.tenant_id, principal_id, chosen, operator_id)
+    return Approval(request, admin.tenant_id, principal_id, chosen, member_id)
 
 
-def deny_login(session: Session, admin: Administrator, request: LoginRequest) -> None:
-    """Audit that the operator denied a login."""
+def deny_login(session: Session, admin: AdminCaller, request: LoginRequest) -> None:
+    """Audit that the member denied a login."""
     admin.require(Permission.DEVICES_APPROVE)
     admin.record(session, Action.CLIENT_DENY, reason=request.describe())

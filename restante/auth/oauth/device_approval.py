@@ -1,8 +1,8 @@
-"""The operator's side of the device authorization grant (RFC 8628): review, approve or deny.
+"""The member's side of the device authorization grant (RFC 8628): review, approve or deny.
 
-An operator identifies a device by typing its user code (section 6.1). A code that has expired, was
-decided by another operator or belongs to another tenant is treated like an unknown code. Wrong
-codes are audited, and counted per operator, per IP address and per tenant. Callers must therefore
+A member identifies a device by typing its user code (section 6.1). A code that has expired, was
+decided by another member or belongs to another tenant is treated like an unknown code. Wrong
+codes are audited, and counted per member, per IP address and per tenant. Callers must therefore
 commit even when no device is found.
 """
 
@@ -21,8 +21,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, load_agent
 from restante.accounts.grants import get_grants
+from restante.accounts.members import Member
 from restante.accounts.names import find_agent_id_by_name, load_client_name
-from restante.accounts.operators import Operator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, abbreviate
@@ -48,7 +48,7 @@ USER_CODE_LENGTH = 10
 
 
 class DeviceRequestRow(Protocol):
-    """The columns that decide which operators can see a device login."""
+    """The columns that decide which members can see a device login."""
 
     tenant_id: bytes | None
     status: str
@@ -106,7 +106,7 @@ MAX_WRONG_CODES_PER_TENANT = 200
 
 
 class Decision(StrEnum):
-    """An operator's decision on a device login."""
+    """A member's decision on a device login."""
 
     APPROVED = "approved"
     DENIED = "denied"
@@ -117,10 +117,10 @@ class DeviceRequest:
     """A device's request to log in. Times are in UTC.
 
     Attributes:
-        principal_id: The agent, or None if the operator must pick or create one.
+        principal_id: The agent, or None if the member must pick or create one.
         requested_agent: The agent name that the device sent, if any.
         requested_scopes: The requested scopes, or None for all of the agent's grants.
-        decided: The decision that this same operator has already made, if any.
+        decided: The decision that this same member has already made, if any.
         granted_scopes: The scopes that the device received or `GRANTED`, if it was approved.
     """
 
@@ -145,21 +145,21 @@ _REQUESTS = RowLoader(
 
 
 def find_device_request(
-    session: Session, user_code: str, *, operator: Operator, audit: AuditContext = IN_PROCESS
+    session: Session, user_code: str, *, member: Member, audit: AuditContext = IN_PROCESS
 ) -> DeviceRequest | None:
-    """Find and lock the pending device login with this user code in the operator's tenant.
+    """Find and lock the pending device login with this user code in the member's tenant.
 
-    A login that this operator has already decided is also returned, so that submitting a form twice
+    A login that this member has already decided is also returned, so that submitting a form twice
     gives the same result. Any other code returns None and counts as a failure.
 
     Raises:
-        PermissionDenied: The operator's role may not approve devices.
-        RateLimited: The operator or their IP address has sent 10 wrong codes within a minute, or
+        PermissionDenied: The member's role may not approve devices.
+        RateLimited: The member or their IP address has sent 10 wrong codes within a minute, or
             the tenant 200.
     """
-    require(operator.role, Permission.DEVICES_APPROVE)
-    tenant_subject = f"user_code:{(operator.tenant_id or b'').hex()}"
-    subjects = [f"user_code:{encode_id(Prefix.OPERATOR, operator.id)}"]
+    require(member.role, Permission.DEVICES_APPROVE)
+    tenant_subject = f"user_code:{(member.tenant_id or b'').hex()}"
+    subjects = [f"user_code:{encode_id(Prefix.MEMBER, member.id)}"]
     if audit.address is not None:
         subjects.append(f"{tenant_subject}:{get_network(audit.address)}")
     check_failure_limit(session, subjects, limit=MAX_WRONG_CODES)
@@ -170,14 +170,14 @@ def find_device_request(
     row = session.execute(query.with_for_update()).one_or_none()
     # Read the clock in every case, so that timing does not reveal whether the code exists.
     now = database_now(session)
-    if row is None or not _is_visible(row, operator, now):
+    if row is None or not _is_visible(row, member, now):
         count_failure(session, [*subjects, tenant_subject])
         reason = "no pending device login has this code"
-        record_refusal(session, operator.tenant_id, audit, Action.DEVICE_REFUSE, reason=reason)
+        record_refusal(session, member.tenant_id, audit, Action.DEVICE_REFUSE, reason=reason)
         return None
     agent_id = row.principal_id
-    if agent_id is None and row.requested_agent and operator.tenant_id:
-        agent_id = find_agent_id_by_name(session, operator.tenant_id, row.requested_agent)
+    if agent_id is None and row.requested_agent and member.tenant_id:
+        agent_id = find_agent_id_by_name(session, member.tenant_id, row.requested_agent)
     agent_name = load_client_name(session, agent_id) if agent_id else None
     request = _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
     return replace(request, principal_id=agent_id)
@@ -190,16 +190,16 @@ _DECISIONS = {
 }
 
 
-def _is_visible(row: DeviceRequestRow, operator: Operator, now: datetime) -> bool:
-    if operator.tenant_id is None or row.tenant_id not in (None, operator.tenant_id):
+def _is_visible(row: DeviceRequestRow, member: Member, now: datetime) -> bool:
+    if member.tenant_id is None or row.tenant_id not in (None, member.tenant_id):
         return False
     if row.status == "pending":
         return bool(row.expires_at > now)
-    return bool(row.decided_by == operator.id)
+    return bool(row.decided_by == member.id)
 
 
 def check_selected_scopes(selected: Collection[str], offered: Sequence[Scope]) -> None:
-    """Raise InvalidScope unless the operator's selection is among the offered scopes and fits a token."""
+    """Raise InvalidScope unless the member's selection is among the offered scopes and fits a token."""
     if not 1 <= len(selected) <= MAX_SCOPES:
         raise InvalidScope(f"Select at least 1 and at most {MAX_SCOPES} scopes.")
     if not set(map(str, offered)).issuperset(selected):
@@ -208,18 +208,18 @@ def check_selected_scopes(selected: Collection[str], offered: Sequence[Scope]) -
 
 def approve(
     session: Session,
-    operator: Operator,
+    member: Member,
     *,
     user_code: str,
     principal_id: bytes | None = None,
     scopes: Collection[str] | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> DeviceRequest | None:
-    """Let a device log in as the agent that it named, or as the agent that the operator picked.
+    """Let a device log in as the agent that it named, or as the agent that the member picked.
 
     An earlier decision is never changed; check `decided` on the result. A wrong code returns None
     and is counted, as in `find_device_request`, whose errors also apply. `scopes` narrows the login.
-    A login that neither the device nor the operator has narrowed follows the agent's grants.
+    A login that neither the device nor the member has narrowed follows the agent's grants.
 
     Raises:
         NotFound: The agent is not an active agent of this tenant, or is not the one that the device
@@ -227,14 +227,14 @@ def approve(
         InvalidScope: The login would have no scopes or too many, or one that was not requested or
             is not granted.
     """
-    request = find_device_request(session, user_code, operator=operator, audit=audit)
-    if request is None or operator.tenant_id is None or request.decided:
+    request = find_device_request(session, user_code, member=member, audit=audit)
+    if request is None or member.tenant_id is None or request.decided:
         return request
     agent_id = request.principal_id or (None if request.requested_agent else principal_id)
     if agent_id is None or principal_id not in (None, agent_id):
         raise NotFound
-    agent_name = require_agent(session, operator.tenant_id, agent_id)
-    review = review_device(session, operator.tenant_id, request, principal_id=agent_id)
+    agent_name = require_agent(session, member.tenant_id, agent_id)
+    review = review_device(session, member.tenant_id, request, principal_id=agent_id)
     if review.blocked_reason and scopes is None:
         raise InvalidScope(review.blocked_reason)
     selected = dict.fromkeys(map(str, review.granted_scopes) if scopes is None else scopes)
@@ -246,34 +246,34 @@ def approve(
         check_selected_scopes(selected, review.granted_scopes)
     target = encode_id(Prefix.AGENT, agent_id)
     reason = f"{_describe_location(request)}: {listed}"
-    record(session, operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
+    record(session, member.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
     approved = replace(
         request, principal_id=agent_id, agent_name=agent_name, granted_scopes=granted
     )
-    return _save_decision(session, approved, operator, Decision.APPROVED)
+    return _save_decision(session, approved, member, Decision.APPROVED)
 
 
 def deny(
     session: Session,
-    operator: Operator,
+    member: Member,
     *,
     user_code: str,
     audit: AuditContext = IN_PROCESS,
 ) -> DeviceRequest | None:
     """Deny a device login. Wrong codes and earlier decisions are handled as in `approve`."""
-    request = find_device_request(session, user_code, operator=operator, audit=audit)
+    request = find_device_request(session, user_code, member=member, audit=audit)
     if request is None or request.decided:
         return request
     target = (
         encode_id(Prefix.AGENT, request.principal_id) if request.principal_id else request.client
     )
     reason = _describe_location(request)
-    record(session, operator.tenant_id, audit, Action.DEVICE_DENY, target, reason=reason)
-    return _save_decision(session, request, operator, Decision.DENIED)
+    record(session, member.tenant_id, audit, Action.DEVICE_DENY, target, reason=reason)
+    return _save_decision(session, request, member, Decision.DENIED)
 
 
 def _save_decision(
-    session: Session, request: DeviceRequest, operator: Operator, decision: Decision
+    session: Session, request: DeviceRequest, member: Member, decision: Decision
 ) -> DeviceRequest:
     session.execute(
         update(DeviceAuthorization)
@@ -283,10 +283,10 @@ def _save_decision(
         )
         .values(
             status=decision.value,
-            tenant_id=operator.tenant_id,
+            tenant_id=member.tenant_id,
             principal_id=request.principal_id,
             granted_scopes=request.granted_scopes,
-            decided_by=operator.id,
+            decided_by=member.id,
             decided_at=database_now(session),
         )
     )
@@ -307,7 +307,7 @@ def _describe_location(request: DeviceRequest) -> str:
 
 @dataclass(frozen=True, slots=True)
 class DeviceReview:
-    """What an operator sees before deciding on a device login. Times are in UTC.
+    """What a member sees before deciding on a device login. Times are in UTC.
 
     Attributes:
         granted_scopes: The requested scopes that the agent has.
@@ -329,7 +329,7 @@ class DeviceReview:
 
 @dataclass(frozen=True, slots=True)
 class AgentChoice:
-    """An agent that the operator may pick for a device."""
+    """An agent that the member may pick for a device."""
 
     agent_id: str
     name: str
@@ -348,7 +348,7 @@ def review_device(
 ) -> DeviceReview:
     """Preview the result of approving the device as the given agent.
 
-    `tenant_id` must be the tenant of the operator for whom `find_device_request` found the device.
+    `tenant_id` must be the tenant of the member for whom `find_device_request` found the device.
 
     Raises:
         NotFound: The tenant has no such agent.

@@ -1,7 +1,7 @@
 """The device's side of the device authorization grant (RFC 8628).
 
-A device obtains a device code and a user code, then polls until an operator has approved or denied
-the login. The operator's side is in `device_approval`.
+A device obtains a device code and a user code, then polls until a member has approved or denied
+the login. The member's side is in `device_approval`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 ANY_AGENT = "restante-agent"
-"""The client id of a device that knows no agent's id. It sends a name, or the operator chooses."""
+"""The client id of a device that knows no agent's id. It sends a name, or the member chooses."""
 LIFETIME = timedelta(seconds=600)
 INTERVAL_SECONDS = 5
 SLOW_DOWN_SECONDS = 5

@@ -51,7 +51,7 @@ _PREFIX = "rstr_"
 
 @dataclass(frozen=True, slots=True)
 class ApprovedDevice:
-    """A device login or browser login that an operator has approved."""
+    """A device login or browser login that a member has approved."""
 
     principal_id: bytes
     tenant_id: bytes
@@ -364,7 +364,7 @@ def _replace_token(session: Session, token: Any, child: str, *, family: Any, now
 
 
 FAMILY_RETENTION = timedelta(days=90)
-"""How long an expired family stays visible to operators."""
+"""How long an expired family stays visible to members."""
 
 
 def prune_families(session: Session) -> int:

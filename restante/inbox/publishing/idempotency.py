@@ -145,7 +145,7 @@ def request_hash(method: str, path: str, body: bytes) -> bytes:
 
 
 class KeyOwner(Protocol):
-    """The owner of idempotency keys: a principal, an operator or a source."""
+    """The owner of idempotency keys: a principal, a member or a source."""
 
     @property
     def id(self) -> bytes:

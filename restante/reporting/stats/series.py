@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.clients import Client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.models.inbox import Inbox
 from restante.permissions.roles import Permission
 from restante.reporting.stats.counters import ActivityCounts
@@ -65,7 +65,7 @@ class ChartPoint:
 
 
 def load_series(
-    session: Session, administrator: Administrator, time_range: TimeRange, scope: HistoryScope
+    session: Session, admin: AdminCaller, time_range: TimeRange, scope: HistoryScope
 ) -> list[ChartPoint]:
     """Return the points of a time range, oldest first. The last step may still be in progress.
 
@@ -75,13 +75,13 @@ def load_series(
     now, step = database_now(session), time_range.step
     last = slot_start(now, int(step.total_seconds()))
     first = last - time_range.length + step
-    slots = read_slots(session, administrator, scope, time_range.span_seconds, first)
+    slots = read_slots(session, admin, scope, time_range.span_seconds, first)
     if not slots:
         return []
     steps: dict[datetime, list[HistorySlot]] = {}
     for slot in slots:
         steps.setdefault(slot_start(slot.at, int(step.total_seconds())), []).append(slot)
-    began_at = _find_start(session, administrator, scope)
+    began_at = _find_start(session, admin, scope)
     start = slot_start(began_at or first, int(step.total_seconds()))
     start = min([start, *(slot.at for slot in slots if _has_events(slot))])
     points = []
@@ -95,24 +95,24 @@ def load_series(
     return points + [_build_point(at, steps.get(at, ())) for at in times]
 
 
-def choose_range(session: Session, administrator: Administrator, scope: HistoryScope) -> str:
+def choose_range(session: Session, admin: AdminCaller, scope: HistoryScope) -> str:
     """Return the name of the shortest range that holds the scope's history, up to 24 hours."""
     now = database_now(session)
-    slots = read_slots(session, administrator, scope, QUARTER_HOUR, now - RANGES["24h"].length)
+    slots = read_slots(session, admin, scope, QUARTER_HOUR, now - RANGES["24h"].length)
     first_active = next((slot.at for slot in slots if _has_events(slot)), now)
     return next((name for name in ("1h", "6h") if now - first_active <= RANGES[name].length), "24h")
 
 
 def read_slots(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     scope: HistoryScope,
     span_seconds: int,
     since: datetime,
 ) -> list[HistorySlot]:
     """Return the scope's history slots of one length, oldest first. Empty slots are omitted."""
-    administrator.require(Permission.EVENTS_READ)
-    tenant_id, project_id = administrator.tenant_id, scope.project_id
+    admin.require(Permission.EVENTS_READ)
+    tenant_id, project_id = admin.tenant_id, scope.project_id
     if scope.agent is None:
         return read_tenant_history(
             session, tenant_id, span_seconds=span_seconds, since=since, project_id=project_id
@@ -146,16 +146,14 @@ def _has_events(slot: HistorySlot) -> bool:
     return has_depth or slot.counts != ActivityCounts()
 
 
-def _find_start(
-    session: Session, administrator: Administrator, scope: HistoryScope
-) -> datetime | None:
+def _find_start(session: Session, admin: AdminCaller, scope: HistoryScope) -> datetime | None:
     """Return when the scope's agent, or else the tenant's first agent, was created."""
     if scope.agent is not None:
         return scope.agent.created_at
     # Ids sort by creation time, so the index finds the first inbox directly.
     lowest = (
         select(Inbox.recipient_id)
-        .filter_by(tenant_id=administrator.tenant_id)
+        .filter_by(tenant_id=admin.tenant_id)
         .order_by(Inbox.recipient_id)
         .limit(1)
         .scalar_subquery()

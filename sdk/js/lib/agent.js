@@ -473,7 +473,7 @@ export class Worker {
     while (!this.closed && !isDone() && this.clock.now() < until) await this.waitForChange(until - this.clock.now());
   }
 
-  /** Return whether to keep retrying after `error`. An operator may restore access that worked earlier in this run. */
+  /** Return whether to keep retrying after `error`. A member may restore access that worked earlier in this run. */
   shouldWaitForAccess(error) {
     const workedBefore = error instanceof errors.InsufficientScope ? this.hasClaimed : this.hasAuthenticated;
     return !this.options.untilEmpty && workedBefore && errors.isAccessError(error);

@@ -17,7 +17,7 @@ const ENDED_STATUSES = ["completed", "quarantined", "cancelled", "expired"];
 /** Return the payload of a delivery_report event, or null for any other event. */
 export function getDeliveryReport(event) {
   if (event.type !== "delivery_report") return null;
-  // An amended report has an operator or a service as its producer, so it proves nothing.
+  // An amended report has a member or a service as its producer, so it proves nothing.
   const isUnproven = event.payload?.answered_by && event.producer?.kind !== "server";
   return isUnproven ? { ...event.payload, answered_by: undefined } : event.payload;
 }

@@ -153,5 +153,5 @@ export class OutcomeUnknown extends ServerError {}
 export function isTransientError(error: unknown): boolean;
 /** Return whether the server rejected the request's content (400, 413 or 422), so that a retry would fail too. */
 export function isContentError(error: unknown): boolean;
-/** Return whether an error is about credentials or scopes, which an operator can restore. */
+/** Return whether an error is about credentials or scopes, which a member can restore. */
 export function isAccessError(error: unknown): boolean;

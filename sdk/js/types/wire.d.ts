@@ -9,7 +9,7 @@ export type EventStatus =
   | "scheduled" | "pending" | "claimed" | "completed" | "quarantined" | "cancelled" | "expired";
 
 export interface Producer {
-  /** "agent", "service", "source" (an inbound webhook), "operator" or "server". */
+  /** "agent", "service", "source" (an inbound webhook), "member" or "server". */
   kind: string;
   id: string;
   name: string | null;
@@ -174,7 +174,7 @@ export interface Publication {
   report?: ("completed" | "quarantined" | "expired" | "cancelled")[];
 }
 
-/** The operator who answered a question in the console, as verified by the server. */
+/** The member who answered a question in the console, as verified by the server. */
 export interface AnsweredBy {
   id: string;
   email: string;

@@ -145,7 +145,7 @@ class InvalidScope(OAuthError):
 
 
 class LoginDenied(OAuthError):
-    """An operator denied the device login, or its code expired."""
+    """A member denied the device login, or its code expired."""
 
 
 class LoginExpired(OAuthError):
@@ -439,7 +439,7 @@ TRANSIENT_ERRORS = (Unreachable, ServerError, RateLimited, UnexpectedResponse)
 CONTENT_ERRORS = (BadRequest, ValidationFailed, PayloadTooLarge)
 """Errors that the request's content causes, so a repeat would fail too."""
 ACCESS_ERRORS = (Unauthenticated, InsufficientScope, OAuthError)
-"""Errors that last until an operator restores a grant, a credential or the agent."""
+"""Errors that last until a member restores a grant, a credential or the agent."""
 
 _BY_SLUG: dict[str, type[ApiError]] = {
     "validation-error": ValidationFailed,

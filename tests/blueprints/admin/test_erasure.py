@@ -60,7 +60,7 @@ ERASED_COLUMNS = {
 OTHER_TEXT_TABLES = {
     "names, settings and ids": "assignment_routing granted_scope project room "
     "source source_count tenant oauth_client",
-    "operators and their sessions": "oidc_transaction operator operator_session passkey",
+    "members and their sessions": "oidc_transaction member member_session passkey",
     "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "
     "member_channel subscribe_ticket",
     "the audit log, which is permanent and gets no content": "audit_entry",
@@ -84,7 +84,7 @@ OTHER_COLUMNS = {
     "scheduled_event": "options sender type",
     "triage_job": "actor_id position reason",
 }
-"""Columns of the erased tables that hold names, settings, totals or an operator's own input."""
+"""Columns of the erased tables that hold names, settings, totals or a member's own input."""
 
 
 def qualify(columns: dict[str, str]) -> set[str]:

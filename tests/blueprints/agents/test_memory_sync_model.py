@@ -43,7 +43,7 @@ PROCESS_INDEX = st.integers(0, 2)
 
 
 class MemorySyncMachine(RuleBasedStateMachine):
-    """Each rule is an action of an agent process, another principal or an operator."""
+    """Each rule is an action of an agent process, another principal or a member."""
 
     world: World
     file: Path

@@ -9,7 +9,7 @@ from flask import request
 
 from blueprints.api_common.auth import get_access
 from blueprints.api_common.problems import problem_response
-from restante.accounts.operators import disable_operator
+from restante.accounts.members import deactivate_member
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import PermissionDenied, Role, role_allows
 from tests.blueprints.console.support.browser import (
@@ -18,7 +18,7 @@ from tests.blueprints.console.support.browser import (
     actions,
     audit_entries,
     device,
-    make_operator,
+    make_member,
     poll_device,
     signed_in,
 )
@@ -98,7 +98,7 @@ def test_wu_039_session_of_another_tenant_returns_404(world: World) -> None:
     world.tenant("rival")
     mine = signed_in(world)
     theirs = signed_in(world, tenant="rival", email="r@example.com")
-    theirs.signs_in(make_operator(world, "rival", email="r2@example.com"))
+    theirs.signs_in(make_member(world, "rival", email="r2@example.com"))
     theirs.get("/account")
     other = signed_in(world, tenant="rival", email="r3@example.com")
     other.get("/account")
@@ -111,11 +111,11 @@ def test_wu_039_session_of_another_tenant_returns_404(world: World) -> None:
     assert other.get("/account").status_code == 200
 
 
-def test_disabled_operator_loses_access_immediately(world: World) -> None:
-    who = make_operator(world, role=Role.TENANT_ADMIN)
+def test_disabled_member_loses_access_immediately(world: World) -> None:
+    who = make_member(world, role=Role.TENANT_ADMIN)
     browser = signed_in(world, who)
     assert browser.get("/device").status_code == 200
-    world.state.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
+    world.state.database.run(lambda s: deactivate_member(s, who.tenant_id, who.id))
     assert browser.get("/device").status_code == 303
 
 
@@ -194,7 +194,7 @@ def test_wu_043_files_outside_static_are_not_served(world: World, path: str) -> 
 
 def test_wu_048_session_and_device_actions_are_audited(world: World) -> None:
     """Each action or refusal writes one entry with the actor, address and request ID."""
-    who = make_operator(world, role=Role.TENANT_ADMIN)
+    who = make_member(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
     browser = signed_in(world, who)
     steps: list[tuple[str, str]] = []
@@ -238,7 +238,7 @@ def test_wu_048_session_and_device_actions_are_audited(world: World) -> None:
 
 def test_wu_048_failed_sign_in_is_audited(world: World) -> None:
     browser = Browser(world)
-    who = make_operator(world)
+    who = make_member(world)
     browser.signs_in(who)
     spent = browser.answer.request.path
     secret = spent.rpartition("/")[2]

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import Prefix, decode_id
 from restante.member_notifications.items import list_alert_items
@@ -15,7 +15,7 @@ from restante.models.types import not_null
 from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
-from tests.blueprints.console.support.browser import make_operator, signed_in
+from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.publishing import make_schedule
 from tests.blueprints.console.test_ending_logins import add_login
 from tests.blueprints.console.test_outages import report
@@ -27,7 +27,7 @@ from tests.support.jobs import make_job
 
 
 def list_items(world: World, role: Role = Role.OPERATOR) -> list[tuple[str, str | None]]:
-    member = make_operator(world, role=role, email=f"{uuid4().hex}@example.com")
+    member = make_member(world, role=role, email=f"{uuid4().hex}@example.com")
     items = world.state.database.run(lambda session: list_alert_items(session, member))
     return [(item.label, item.name) for item in items if item.is_due]
 
@@ -96,8 +96,8 @@ def test_full_disk_is_sent_and_listed_after_questions(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: Mock(total=2**40, free=0))
-    member = make_operator(world, role=Role.TENANT_ADMIN)
-    admin = Administrator.from_operator(member, IN_PROCESS, sudo=True)
+    member = make_member(world, role=Role.TENANT_ADMIN)
+    admin = AdminCaller.from_member(member, IN_PROCESS, sudo=True)
     world.state.database.run(lambda s: set_answerers(s, admin, alice.id, [member.email]))
     bob.publish(alice)
     browser = signed_in(world, member)

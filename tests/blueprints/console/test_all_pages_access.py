@@ -18,7 +18,7 @@ from tests.browser.pages import build_url
 
 pytestmark = pytest.mark.slow
 
-SESSION_TABLES = frozenset({"restante_operator_session"})
+SESSION_TABLES = frozenset({"restante_member_session"})
 """Tables that any request may write: a session's last-seen time is updated once a minute."""
 ABSENT = {
     "session_id": unknown_id("ses"),
@@ -34,7 +34,7 @@ ABSENT = {
     "schedule_id": unknown_id("sch"),
     "service_id": unknown_id("svc"),
     "credential_id": unknown_id("key"),
-    "operator_id": unknown_id("opr"),
+    "member_id": unknown_id("opr"),
     "entry_id": unknown_id("aud"),
     "draft_id": "0" * 32,
     "slug": "none",

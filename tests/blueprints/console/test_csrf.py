@@ -18,7 +18,7 @@ from tests.blueprints.console.support.browser import (
     actions,
     audit_entries,
     device,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.support.world import World, verbs
@@ -64,8 +64,8 @@ def test_wu_001_htmx_request_needs_a_csrf_token(world: World) -> None:
 
 
 def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
-    """Tokens of other operators and of ended sessions are rejected."""
-    who = make_operator(world)
+    """Tokens of other members and of ended sessions are rejected."""
+    who = make_member(world)
     mine, other = signed_in(world, who), signed_in(world, email="b@example.com")
     old = mine.token()
     mine.signs_in(who)
@@ -77,7 +77,7 @@ def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
 
 
 def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
-    who = make_operator(world)
+    who = make_member(world)
     secret = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser = Browser(world)
     browser.get(f"/sign-in/{secret}")
@@ -191,7 +191,7 @@ def test_wu_005_get_and_head_change_nothing(world: World) -> None:
     ],
 )
 def test_wu_012_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> None:
-    browser, who = Browser(world), make_operator(world)
+    browser, who = Browser(world), make_member(world)
     response = browser.get("/sign-in", query_string={"next": wanted})
     assert response.status_code == 200
     assert browser.cookie("restante-next") is None
@@ -203,7 +203,7 @@ def test_wu_012_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> No
 def test_wu_012_sign_in_follows_a_local_next_url(world: World, wanted: str) -> None:
     browser = Browser(world)
     browser.get("/sign-in", query_string={"next": wanted})
-    begun = browser.signs_in(make_operator(world))
+    begun = browser.signs_in(make_member(world))
     assert begun.headers["Location"] == wanted
     assert urlsplit(begun.headers["Location"]).netloc == ""
     assert browser.cookie("restante-next") is None

@@ -8,14 +8,14 @@ import pytest
 
 from blueprints.console.common.filters import untrusted
 from restante.accounts.agents import create_agent
-from restante.accounts.operators import find_operator, invite_operator
+from restante.accounts.members import create_member, get_member_by_email
 from restante.accounts.tenants import create_tenant
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
     device,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.support.html import Element, parse
@@ -85,7 +85,7 @@ def test_wu_027_untrusted_text_is_escaped(world: World, attack: str) -> None:
         world.tenants[name] = tenant.id
         email = "a@example.com" if text == "harmless" else "<svg/onload=x>@b.example"
         who = world.state.database.run(
-            lambda s, t=tenant.id, e=email: invite_operator(s, t, email=e, role=Role.TENANT_ADMIN)
+            lambda s, t=tenant.id, e=email: create_member(s, t, email=e, role=Role.TENANT_ADMIN)
         )
         browser = Browser(world, address="192.0.2.9" if text == "harmless" else "192.0.2.10")
         browser.client.environ_base["HTTP_USER_AGENT"] = text
@@ -174,7 +174,7 @@ def test_wu_050_audit_reason_is_a_single_line(world: World) -> None:
 
 def test_wu_049_secrets_are_absent_from_pages_and_audit_log(world: World) -> None:
     """Check the session cookie and the device's codes."""
-    who = make_operator(world, role=Role.TENANT_ADMIN)
+    who = make_member(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)
     browser.signs_in(who)
     cookie = str(browser.cookie())
@@ -200,4 +200,4 @@ def test_wu_049_secrets_are_absent_from_pages_and_audit_log(world: World) -> Non
         waiting.user_code.replace("-", ""),
     ):
         assert secret not in actual
-    assert world.state.database.run(lambda s: find_operator(s, who.email)).id == who.id
+    assert world.state.database.run(lambda s: get_member_by_email(s, who.email)).id == who.id

@@ -59,14 +59,14 @@ def test_user_is_loaded_in_the_transaction_and_again_on_retry(
     browser = signed_in(world, email="ada@example.com")
     list_sessions, loads = account.list_sessions, []
 
-    def fail_once(session: Session, operator_id: bytes) -> Any:
-        assert flask_login.current_user.operator.id == operator_id
+    def fail_once(session: Session, member_id: bytes) -> Any:
+        assert flask_login.current_user.member.id == member_id
         if retry_count(session) == 0:
             raise RetryTransaction
-        return list_sessions(session, operator_id)
+        return list_sessions(session, member_id)
 
     def record(sender: object, user: Any) -> None:
-        loads.append((user.operator.email, retry_count(db.session())))
+        loads.append((user.member.email, retry_count(db.session())))
 
     monkeypatch.setattr(account, "list_sessions", fail_once)
     with flask_login.user_loaded_from_request.connected_to(record, world.app):

@@ -13,7 +13,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
     device,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.support.html import parse
@@ -184,7 +184,7 @@ def test_wu_036_untrusted_forwarded_headers_are_ignored(world: World) -> None:
         "X-Forwarded-For": "203.0.113.99",
         "Forwarded": "for=203.0.113.99;host=evil.example;proto=https",
     }
-    who = make_operator(world, role=Role.TENANT_ADMIN)
+    who = make_member(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)
     browser.client.environ_base.update(
         {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in fields.items()}

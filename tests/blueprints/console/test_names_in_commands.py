@@ -16,7 +16,7 @@ def test_crafted_tenant_name_stays_one_shell_word(world: World) -> None:
     email = "o'brien$(id)@example.com"
     browser = signed_in(world, tenant=CRAFTED, email=email, role=Role.TENANT_ADMIN)
     browser.get("/sign-in/again")
-    (command,) = [block.text for block in browser.page.all("pre") if "operator link" in block.text]
+    (command,) = [block.text for block in browser.page.all("pre") if "member link" in block.text]
     typed = command.replace("\\ ", " ")
-    words = ["operator", "link", "--email", email, "--tenant", CRAFTED]
+    words = ["member", "link", "--email", email, "--tenant", CRAFTED]
     assert shlex.split(typed) == ["restante", *words]

@@ -10,7 +10,7 @@ import pytest
 from restante.context import SessionTimeouts
 from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.support.world import Caller, World
 
@@ -83,11 +83,11 @@ def test_empty_and_full_inbox_have_the_same_live_fragments(
 def test_disabling_updates_the_same_live_fragments(
     world: World, alice: Caller, ci: Caller, whose: str
 ) -> None:
-    member = make_operator(world, email="new@example.com")
+    member = make_member(world, email="new@example.com")
     path = {
         "agent": f"/inboxes/{alice.id}",
         "service": f"/services/{ci.id}",
-        "member": f"/members/{encode_id(Prefix.OPERATOR, member.id)}",
+        "member": f"/members/{encode_id(Prefix.MEMBER, member.id)}",
     }[whose]
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(path)

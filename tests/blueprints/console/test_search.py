@@ -65,8 +65,8 @@ def test_every_id_leads_to_a_page_of_its_own_tenant_only(world: World) -> None:
     for text in (f"https://restante.example{path}?x=1", digits, digits[:16], f"evt_ {digits}"):
         assert admin.get("/search", query_string={"q": text}).headers["Location"] == path, text
         assert search(rival, text) == {}, text
-    operator = signed_in(world, email="operator@example.com")
-    assert search(operator, ids["operator_id"]) == search(operator, "anna@") == {}
+    member = signed_in(world, email="operator@example.com")
+    assert search(member, ids["member_id"]) == search(member, "anna@") == {}
     assert search(admin, "anna@") == {"Members": ["anna@example.com"]}
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from jinja2 import Environment
 
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
-API_NAMES = re.compile(r"(?i)\b(sources?|callbacks?|producers?|doorbell|operators|an operator)\b")
+API_NAMES = re.compile(r"(?i)\b(sources?|callbacks?|producers?|doorbell|members|a member)\b")
 
 
 def list_texts(template: str) -> Iterator[str]:

@@ -139,7 +139,7 @@ def server(database: TestDatabase) -> Iterator[Server]:
 
 @pytest.fixture
 def login(server: Server) -> Login:
-    """An agent bob with grants on p1, and an operator of its tenant."""
+    """An agent bob with grants on p1, and a member of its tenant."""
     tenant = server.tenant()
     tenant.project("p1")
     bob = tenant.agent("bob", "agent:p1:read", "agent:p1:claim", "agent:p1:publish")

@@ -1,4 +1,4 @@
-"""Helpers that drive a device login for one agent and its approving operator."""
+"""Helpers that drive a device login for one agent and its approving member."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import func, select
 
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.operators import Operator, OperatorStatus
+from restante.accounts.members import Member, MemberStatus
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import (
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 TOKENS = RefreshTokens(["k" * 40])
 
 
-def make_approver(tenant_id: bytes) -> Operator:
+def make_approver(tenant_id: bytes) -> Member:
     """Return an admin of the tenant, without storing it."""
-    return Operator(
+    return Member(
         id=new_id(),
         tenant_id=tenant_id,
         tenant_name="acme",
         email="admin@example.com",
         role=Role.TENANT_ADMIN,
-        status=OperatorStatus.ACTIVE,
+        status=MemberStatus.ACTIVE,
     )
 
 
@@ -46,7 +46,7 @@ class Login:
     server: Server
     tenant: Tenant
     bob: EnrolledClient
-    operator: Operator
+    member: Member
 
     def run(self, work: Any) -> Any:
         return self.server.state.database.run(work)
@@ -67,8 +67,8 @@ class Login:
         return self.run(lambda s: poll_device_login(s, code, client=named, audit=IN_PROCESS))
 
     def approve(self, code: str, **kwargs: Any) -> Any:
-        operator = kwargs.pop("operator", self.operator)
-        return self.run(lambda s: approve(s, operator, user_code=code, **kwargs))
+        member = kwargs.pop("operator", self.member)
+        return self.run(lambda s: approve(s, member, user_code=code, **kwargs))
 
     def log_in(self, asked: str | None = None) -> LoginGrant:
         started = self.start(asked=asked)

@@ -88,7 +88,7 @@ def test_code_stops_working(world: World, client: McpClient, alice: Caller, caus
     elif cause == "agent disabled":
         run(lambda s: s.execute(update(Client).values(status="disabled")))
     elif cause == "approver removed":
-        approver = run(lambda s: s.execute(select(Member.operator_id)).scalar_one())
+        approver = run(lambda s: s.execute(select(Member.member_id)).scalar_one())
         run(lambda s: revoke_approved_logins(s, approver, audit=IN_PROCESS))
     else:
         run(end_logins)

@@ -40,15 +40,15 @@ def test_approved_device_gets_its_tokens_once(login: Login) -> None:
 def test_user_code_is_tenant_scoped_and_guesses_are_limited(login: Login) -> None:
     started = login.start()
     stranger = make_approver(login.server.tenant("other").id)
-    assert login.approve(started.user_code, operator=stranger) is None
+    assert login.approve(started.user_code, member=stranger) is None
     for _ in range(9):
-        assert login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", operator=stranger)) is None
+        assert login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", member=stranger)) is None
     with pytest.raises(RateLimited):
-        login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", operator=stranger))
-    assert login.run(lambda s: find_device_request(s, started.user_code, operator=login.operator))
+        login.run(lambda s: find_device_request(s, "BCDFG-HJKLM", member=stranger))
+    assert login.run(lambda s: find_device_request(s, started.user_code, member=login.member))
 
 
-def test_operator_chooses_the_agent_for_the_generic_client(login: Login) -> None:
+def test_member_chooses_the_agent_for_the_generic_client(login: Login) -> None:
     started = login.start(ANY_AGENT)
     assert login.approve(started.user_code, principal_id=login.bob.id)
     found = login.poll(started.device_code, client=ANY_AGENT)

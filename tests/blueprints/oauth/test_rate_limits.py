@@ -21,7 +21,7 @@ from restante.auth.rate_limits import MAX_FAILURES
 from restante.permissions.roles import Role
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
-from tests.blueprints.console.support.browser import Browser, device, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, device, make_member, signed_in
 from tests.blueprints.oauth.forged_tokens import encode
 from tests.blueprints.support.world import World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase
@@ -80,9 +80,9 @@ def test_address_limit_is_shared_across_nodes(worlds: tuple[World, World], addre
 
 
 def test_user_code_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
-    """Switching nodes or addresses does not reset an operator's limit."""
+    """Switching nodes or addresses does not reset a member's limit."""
     first, second = worlds
-    who = make_operator(first, role=Role.TENANT_ADMIN)
+    who = make_member(first, role=Role.TENANT_ADMIN)
     there, elsewhere = signed_in(first, who), signed_in(second, who)
     waiting = device(first, first.agent("acme", "a", verbs("main")).id)
     for number in range(MAX_WRONG_CODES):
@@ -97,7 +97,7 @@ def test_user_code_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> 
 
 
 def test_sign_in_limit_is_shared_across_nodes(worlds: tuple[World, World]) -> None:
-    who = make_operator(worlds[0])
+    who = make_member(worlds[0])
     good = worlds[0].state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     statuses = []
     for number in range(MAX_FAILURES + 2):

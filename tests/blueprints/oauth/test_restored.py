@@ -6,7 +6,7 @@ from typing import Any
 
 from sqlalchemy import func, insert, select
 
-from restante.accounts.operators import Operator, invite_operator
+from restante.accounts.members import Member, create_member
 from restante.audit.entries import IN_PROCESS
 from restante.auth.login.links import (
     LinkPurpose,
@@ -55,11 +55,9 @@ def test_restore_invalidates_pending_and_approved_device_codes(login: Login) -> 
         assert login.poll(started.device_code) is DevicePollError.INVALID
 
 
-def test_restore_ends_operator_sessions_and_sign_in_links(login: Login) -> None:
-    who: Operator = login.run(
-        lambda s: invite_operator(
-            s, login.tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN
-        )
+def test_restore_ends_member_sessions_and_sign_in_links(login: Login) -> None:
+    who: Member = login.run(
+        lambda s: create_member(s, login.tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
     )
     used, link = (login.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)) for _ in range(2))
     cookie = login.run(lambda s: sign_in_by_link(s, used, audit=IN_PROCESS))

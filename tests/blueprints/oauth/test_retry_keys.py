@@ -54,7 +54,7 @@ def test_reuse_with_another_key_revokes_the_login_at_once(
     second = refresh(login, first, first_key)
     assert refresh(login, first, second_key) == refresh(login, second, KEY) == "invalid_grant"
     assert login.audited("refresh.reuse") == 1
-    (item,) = login.run(lambda s: list_alert_items(s, login.operator))
+    (item,) = login.run(lambda s: list_alert_items(s, login.member))
     assert item.is_due
     assert "log in again" in item.label
 

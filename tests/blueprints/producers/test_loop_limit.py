@@ -94,7 +94,7 @@ def test_rerouted_assignment_keeps_its_hops(
     assert [(e["causation_id"], e["hops"]) for e in carol.claim()] == [(causes[0], 1)]
 
 
-def test_assignment_beyond_the_limit_is_unroutable_until_an_operator_continues_it(
+def test_assignment_beyond_the_limit_is_unroutable_until_a_member_continues_it(
     world: World, admin: Caller, alice: Caller, bob: Caller, causes: list[str]
 ) -> None:
     created = assign(alice, bob, causation_id=causes[1], unread_timeout_seconds=5)

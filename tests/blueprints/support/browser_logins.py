@@ -65,7 +65,7 @@ def submit(browser: Browser, **fields: Any) -> TestResponse:
 
 @dataclass
 class McpClient:
-    """An OAuth client, and the browser of the operator who uses it."""
+    """An OAuth client, and the browser of the member who uses it."""
 
     browser: Browser
     id: str

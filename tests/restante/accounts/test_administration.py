@@ -1,4 +1,4 @@
-"""Test role checks on the administrative actions that operators share with services."""
+"""Test role checks on the administrative actions that members share with services."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, set_status
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import (
     OnQuarantine,
     add_project,
@@ -27,9 +27,9 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied, Role, SudoRequired
 from tests.support.databases import TestDatabase
 
-BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
+BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")
 SCOPES = ("tenant:events:publish", "agent:*:publish")
-Verb = Callable[[Session, Administrator], Any]
+Verb = Callable[[Session, AdminCaller], Any]
 
 
 @pytest.fixture
@@ -37,8 +37,8 @@ def tenant_id(database: TestDatabase) -> bytes:
     return database.run(lambda s: create_tenant(s, "acme", require_signatures=True)).id
 
 
-def operator(tenant_id: bytes, role: Role, *, sudo: bool = True) -> Administrator:
-    return Administrator(tenant_id, BY, role=role, sudo=sudo)
+def operator(tenant_id: bytes, role: Role, *, sudo: bool = True) -> AdminCaller:
+    return AdminCaller(tenant_id, BY, role=role, sudo=sudo)
 
 
 def changes(tenant_id: bytes, database: TestDatabase) -> dict[str, Verb]:
@@ -69,7 +69,7 @@ def entries(database: TestDatabase, tenant_id: bytes) -> list[tuple[str, str | N
     return [(e.action, e.actor_id, e.address) for e in page.items]
 
 
-def refusal(database: TestDatabase, verb: Verb, who: Administrator) -> type[RestanteError]:
+def refusal(database: TestDatabase, verb: Verb, who: AdminCaller) -> type[RestanteError]:
     with pytest.raises(RestanteError) as caught:
         database.run(lambda s: verb(s, who))
     return caught.type

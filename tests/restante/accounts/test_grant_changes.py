@@ -12,7 +12,7 @@ from restante.accounts.grants import (
     get_grants,
     list_agent_grants,
 )
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id
@@ -21,18 +21,18 @@ from restante.permissions.roles import PermissionDenied, Role, SudoRequired
 from restante.permissions.scopes import ScopeAction, parse_scopes
 from testkit.factories import AgentInbox, Tenant, make_tenant
 
-BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), request_id="r1")
+BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), request_id="r1")
 
 
-def admin(tenant: Tenant, *, sudo: bool = True) -> Administrator:
-    return Administrator(tenant.id, BY, role=Role.TENANT_ADMIN, sudo=sudo)
+def admin(tenant: Tenant, *, sudo: bool = True) -> AdminCaller:
+    return AdminCaller(tenant.id, BY, role=Role.TENANT_ADMIN, sudo=sudo)
 
 
 def name_of(inbox: AgentInbox) -> str:
     return encode_id(Prefix.AGENT, inbox.id)
 
 
-def change(inbox: AgentInbox, actor: Administrator, *added: str) -> None:
+def change(inbox: AgentInbox, actor: AdminCaller, *added: str) -> None:
     """Remove `agent:p:read`, and add the given scopes."""
     changes = {"added": parse_scopes(added), "removed": parse_scopes(["agent:p:read"])}
     inbox.run(lambda s: change_grants(s, actor, name_of(inbox), reason="moved", **changes))
@@ -58,9 +58,9 @@ def test_changes_are_applied_and_audited_once(tenant: Tenant) -> None:
 
 def test_unauthorized_or_unknown_target_changes_nothing(tenant: Tenant) -> None:
     inbox, foreign = tenant.agent("p"), make_tenant(tenant.database).agent("p")
-    operator = Administrator(tenant.id, BY, role=Role.OPERATOR, sudo=True)
+    member = AdminCaller(tenant.id, BY, role=Role.OPERATOR, sudo=True)
     with pytest.raises(PermissionDenied):
-        change(inbox, operator)
+        change(inbox, member)
     with pytest.raises(SudoRequired):  # Removing a scope alone needs no re-authentication.
         change(inbox, admin(tenant, sudo=False), "agent:*:read")
     with pytest.raises(NotFound):

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts.agents import create_agent
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -35,7 +35,7 @@ from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 
 TENANT = new_id()
-BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), "192.0.2.7", "req-1")
+BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")
 
 
 def add(database: TestDatabase, *reasons: str, tenant_id: bytes | None = TENANT) -> None:
@@ -78,7 +78,7 @@ def test_entry_stores_its_fields(database: TestDatabase) -> None:
 
 
 def test_administrator_and_refusal_entries_name_their_actor(database: TestDatabase) -> None:
-    admin = Administrator(TENANT, BY)
+    admin = AdminCaller(TENANT, BY)
     database.run(lambda s: admin.record(s, Action.AGENT_PAUSE, "agt_1", reason="busy"))
     database.run(lambda s: record_refusal(s, TENANT, SERVER, Action.TOKEN_REFUSE, reason="revoked"))
     columns = ("actor_kind", "action", "target", "outcome", "reason")
@@ -166,7 +166,7 @@ def test_list_filters_by_action_and_target(database: TestDatabase) -> None:
 
 
 def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
-    other = AuditContext(Actor(ActorKind.OPERATOR, "opr_2"))
+    other = AuditContext(Actor(ActorKind.MEMBER, "opr_2"))
     database.run(lambda s: record(s, TENANT, other, Action.AGENT_PAUSE, "agt_2"))
     first = database.run(lambda s: list_entries(s, TENANT, limit=1)).items[0].at
     database.clock_offset += timedelta(hours=1)

@@ -1,4 +1,4 @@
-"""Test how operators review, approve and deny device logins."""
+"""Test how members review, approve and deny device logins."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from restante.accounts.agents import create_agent
-from restante.accounts.operators import Operator, invite_operator
+from restante.accounts.members import Member, create_member
 from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
@@ -37,7 +37,7 @@ from tests.races.players import Player
 from tests.support.databases import TestDatabase
 
 GRANTS = ("agent:p1:read", "agent:p1:claim", "agent:p1:memory")
-FROM = AuditContext(Actor(ActorKind.OPERATOR, "opr_x"), "192.0.2.7", "request-1")
+FROM = AuditContext(Actor(ActorKind.MEMBER, "opr_x"), "192.0.2.7", "request-1")
 
 
 @pytest.fixture
@@ -49,9 +49,9 @@ def tenant(database: TestDatabase) -> Tenant:
 
 
 @pytest.fixture
-def operator(database: TestDatabase, tenant: Tenant) -> Operator:
+def operator(database: TestDatabase, tenant: Tenant) -> Member:
     return database.run(
-        lambda s: invite_operator(s, tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
     )
 
 
@@ -67,12 +67,12 @@ def waiting(database: TestDatabase, agent_id: bytes | None = None) -> DeviceAuth
 
 
 def test_decision_is_final_and_idempotent(
-    database: TestDatabase, tenant: Tenant, operator: Operator
+    database: TestDatabase, tenant: Tenant, operator: Member
 ) -> None:
     dock = agent(database, tenant, "dock")
     code = waiting(database, dock).user_code
     colleague = database.run(
-        lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for verb in (approve, approve, deny):
         found = database.run(lambda s, v=verb: v(s, operator, user_code=code, audit=FROM))
@@ -87,7 +87,7 @@ def test_decision_is_final_and_idempotent(
 
 @pytest.mark.servers_only
 def test_only_one_of_two_concurrent_decisions_wins(
-    database: TestDatabase, tenant: Tenant, operator: Operator
+    database: TestDatabase, tenant: Tenant, operator: Member
 ) -> None:
     code = waiting(database, agent(database, tenant, "dock")).user_code
     first = Player(database, lambda s: deny(s, operator, user_code=code), holding=True)
@@ -100,7 +100,7 @@ def test_only_one_of_two_concurrent_decisions_wins(
 
 
 def test_review_offers_all_grants_by_default(
-    database: TestDatabase, tenant: Tenant, operator: Operator
+    database: TestDatabase, tenant: Tenant, operator: Member
 ) -> None:
     dock = agent(database, tenant, "dock")
     for logins in (0, 1):
@@ -150,10 +150,10 @@ def test_agent_picker_searches_own_tenant_by_name(database: TestDatabase, tenant
 
 
 def test_wrong_codes_are_also_rate_limited_by_address(
-    database: TestDatabase, tenant: Tenant, operator: Operator
+    database: TestDatabase, tenant: Tenant, operator: Member
 ) -> None:
     colleague = database.run(
-        lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for _ in range(10):
         assert (
@@ -171,13 +171,13 @@ def test_wrong_codes_are_also_rate_limited_by_address(
 
 
 def test_ending_other_sessions_takes_effect_immediately(
-    database: TestDatabase, tenant: Tenant, operator: Operator
+    database: TestDatabase, tenant: Tenant, operator: Member
 ) -> None:
     colleague = database.run(
-        lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
 
-    def begin(one: Operator) -> str:
+    def begin(one: Member) -> str:
         secret = database.run(lambda s: create_link(s, one, LinkPurpose.SIGN_IN))
         token = database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
         assert isinstance(token, str)
@@ -189,9 +189,7 @@ def test_ending_other_sessions_takes_effect_immediately(
     for ended in (2, 0):
         assert (
             database.run(
-                lambda s: revoke_all_sessions(
-                    s, here.operator, except_id=here.session_id, audit=FROM
-                )
+                lambda s: revoke_all_sessions(s, here.member, except_id=here.session_id, audit=FROM)
             )
             == ended
         )

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.operators import (
-    Administrator,
-    Operator,
-    OperatorStatus,
-    get_operator,
-    invite_operator,
+from restante.accounts.members import (
+    AdminCaller,
+    Member,
+    MemberStatus,
+    create_member,
+    get_member,
 )
 from restante.accounts.tenants import create_tenant
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
@@ -26,7 +26,7 @@ from restante.auth.login.links import (
     inspect_link,
 )
 from restante.auth.login.members import (
-    LastAdministrator,
+    LastAdmin,
     disable_member,
     enable_member,
     end_member_session,
@@ -60,23 +60,23 @@ def tenants(database: Database) -> tuple[bytes, bytes]:
 
 def active(
     database: Database, tenant_id: bytes | None, email: str, role: Role = Role.TENANT_ADMIN
-) -> Operator:
-    """Return an operator who has signed in."""
+) -> Member:
+    """Return a member who has signed in."""
 
-    def make(session: Any) -> Operator:
-        created = invite_operator(session, tenant_id, email=email, role=role)
+    def make(session: Any) -> Member:
+        created = create_member(session, tenant_id, email=email, role=role)
         if tenant_id is None:
             return created
         secret = create_link(session, created, LinkPurpose.INVITE)
-        assert isinstance(consume_link(session, secret), Operator)
-        return get_operator(session, created.id)
+        assert isinstance(consume_link(session, secret), Member)
+        return get_member(session, created.id)
 
     return database.run(make)
 
 
-def administrator(who: Operator, *, role: Role = Role.TENANT_ADMIN, sudo: bool = True) -> Any:
-    by = AuditContext(Actor(ActorKind.OPERATOR, who.public_id))
-    return Administrator(who.tenant_id or b"", by, role=role, sudo=sudo)
+def administrator(who: Member, *, role: Role = Role.TENANT_ADMIN, sudo: bool = True) -> Any:
+    by = AuditContext(Actor(ActorKind.MEMBER, who.public_id))
+    return AdminCaller(who.tenant_id or b"", by, role=role, sudo=sudo)
 
 
 def audit_outcomes(database: Database, tenant_id: bytes) -> list[tuple[str, str]]:
@@ -101,7 +101,7 @@ def test_new_invitation_revokes_the_previous_one(
     found = database.run(lambda s: inspect_link(s, first))
     assert isinstance(found, LinkRejected)
     assert found.reason is LinkRejectionReason.UNKNOWN
-    assert isinstance(database.run(lambda s: consume_link(s, second)), Operator)
+    assert isinstance(database.run(lambda s: consume_link(s, second)), Member)
     # the member has signed in, so a new link would allow impersonation
     with pytest.raises(NotFound):
         database.run(lambda s: reinvite_member(s, admin, created.public_id))
@@ -110,27 +110,27 @@ def test_new_invitation_revokes_the_previous_one(
             database.run(lambda s, e=email, r=role: invite_member(s, admin, email=e, role=r))
 
 
-def test_last_administrator_cannot_be_demoted_or_disabled(
+def test_last_admin_cannot_be_demoted_or_disabled(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
     tenant_admin = active(database, tenants[0], "boss@example.com")
     database.run(
-        lambda s: invite_operator(s, tenants[0], email="late@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, tenants[0], email="late@example.com", role=Role.TENANT_ADMIN)
     )
     active(database, tenants[1], "other@example.com")
     admin = administrator(tenant_admin)
 
     def refused(session: Any, verb: Any, *more: Any) -> None:
-        with pytest.raises(LastAdministrator):
+        with pytest.raises(LastAdmin):
             verb(session, admin, tenant_admin.public_id, *more)
 
     database.run(lambda s: refused(s, disable_member))
     database.run(lambda s: refused(s, set_member_role, "operator"))
-    now = database.run(lambda s: get_operator(s, tenant_admin.id))
-    assert (now.role, now.status) == (Role.TENANT_ADMIN, OperatorStatus.ACTIVE)
+    now = database.run(lambda s: get_member(s, tenant_admin.id))
+    assert (now.role, now.status) == (Role.TENANT_ADMIN, MemberStatus.ACTIVE)
     assert audit_outcomes(database, tenants[0])[-2:] == [
-        ("operator.disable", "refused"),
-        ("operator.update", "refused"),
+        ("member.disable", "refused"),
+        ("member.update", "refused"),
     ]
     active(database, tenants[0], "second@example.com")
     assert (
@@ -147,26 +147,26 @@ def test_disabling_ends_sessions_and_is_reversible(
     admin = administrator(tenant_admin)
     token = database.run(lambda s: begin_session(s, staff, method=LoginMethod.LINK))
     for verb, status in (
-        (disable_member, OperatorStatus.DISABLED),
-        (disable_member, OperatorStatus.DISABLED),
-        (enable_member, OperatorStatus.ACTIVE),
-        (enable_member, OperatorStatus.ACTIVE),
+        (disable_member, MemberStatus.DISABLED),
+        (disable_member, MemberStatus.DISABLED),
+        (enable_member, MemberStatus.ACTIVE),
+        (enable_member, MemberStatus.ACTIVE),
     ):
         after = database.run(lambda s, v=verb: v(s, admin, staff.public_id))
         assert after.status is status
-        assert database.run(lambda s: get_operator(s, staff.id)).status is status
+        assert database.run(lambda s: get_member(s, staff.id)).status is status
     assert database.run(lambda s: resume_session(s, token)) is None
     # a no-op writes no audit entry
     assert audit_outcomes(database, tenants[0])[-2:] == [
-        ("operator.disable", "done"),
-        ("operator.enable", "done"),
+        ("member.disable", "done"),
+        ("member.enable", "done"),
     ]
     fresh, _ = database.run(
         lambda s: invite_member(s, admin, email="n@example.com", role="operator")
     )
     database.run(lambda s: disable_member(s, admin, fresh.public_id))
     again = database.run(lambda s: enable_member(s, admin, fresh.public_id))
-    assert again.status is OperatorStatus.INVITED
+    assert again.status is MemberStatus.INVITED
 
 
 def test_admin_can_end_one_or_all_sessions_of_a_member(
@@ -176,7 +176,7 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(
     staff = active(database, tenants[0], "staff@example.com", Role.OPERATOR)
     admin = administrator(tenant_admin)
 
-    def begin(who: Operator) -> str:
+    def begin(who: Member) -> str:
         return database.run(
             lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent="x")
         )
@@ -198,7 +198,7 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(
     assert alive == [False, False, False, True]
     assert audit_outcomes(database, tenants[0])[-3:] == [("session.revoke", "done")] * 3
     database.run(lambda s: set_member_role(s, admin, staff.public_id, "tenant_admin"))
-    assert audit_outcomes(database, tenants[0])[-1] == ("operator.update", "done")
+    assert audit_outcomes(database, tenants[0])[-1] == ("member.update", "done")
 
 
 def test_members_are_paged_by_email_within_the_tenant(
@@ -207,14 +207,14 @@ def test_members_are_paged_by_email_within_the_tenant(
     tenant_admin = active(database, tenants[0], "boss@example.com")
     foreign = active(database, tenants[1], "zed@example.com")
     platform = database.run(
-        lambda s: invite_operator(s, None, email="p@example.com", role=Role.PLATFORM_ADMIN)
+        lambda s: create_member(s, None, email="p@example.com", role=Role.PLATFORM_ADMIN)
     )
     for name in "cab":
         active(database, tenants[0], f"{name}@example.com", Role.OPERATOR)
     admin = administrator(tenant_admin, sudo=False)
     first = database.run(lambda s: list_members(s, admin, limit=3))
     rest = database.run(lambda s: list_members(s, admin, limit=3, token=first.next_token))
-    emails = [item.operator.email for item in (*first.items, *rest.items)]
+    emails = [item.member.email for item in (*first.items, *rest.items)]
     assert emails == ["a@example.com", "b@example.com", "boss@example.com", "c@example.com"]
     rival = administrator(foreign)
     with pytest.raises(PageTokenInvalid):
@@ -244,7 +244,7 @@ def test_changes_require_role_and_recent_authentication(
             database.run(lambda s, v=verb: v(s, stale, tenant_admin.public_id))
     with pytest.raises(PermissionDenied):
         database.run(lambda s: list_members(s, operator, limit=1))
-    assert Action.OPERATOR_DISABLE not in dict(audit_outcomes(database, tenants[0]))
+    assert Action.MEMBER_DISABLE not in dict(audit_outcomes(database, tenants[0]))
 
 
 def test_platform_admins_are_listed_separately(
@@ -255,10 +255,10 @@ def test_platform_admins_are_listed_separately(
         active(database, None, f"{name}@example.com", Role.PLATFORM_ADMIN) for name in ("a", "b")
     ]
     first = database.run(lambda s: list_platform_admins(s, limit=1))
-    assert [item.operator.id for item in first.items] == [above[0].id]
+    assert [item.member.id for item in first.items] == [above[0].id]
     token = first.next_token
     rest = database.run(lambda s: list_platform_admins(s, limit=1, token=token))
-    assert [item.operator.id for item in rest.items] == [above[1].id]
+    assert [item.member.id for item in rest.items] == [above[1].id]
     assert rest.next_token is None
     with pytest.raises(PageTokenInvalid):
         database.run(lambda s: list_members(s, administrator(member), limit=1, token=token))

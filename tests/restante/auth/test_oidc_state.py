@@ -7,7 +7,8 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import select
 
-from restante.accounts.operators import Operator, invite_operator
+from restante import models
+from restante.accounts.members import Member, create_member
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import GroupMapping, TenantRole
@@ -29,7 +30,7 @@ from restante.auth.login.oidc_users import (
 from restante.auth.login.sessions import resume_session
 from restante.crypto import Encryptor
 from restante.ids import Prefix, encode_id
-from restante.models.members import Member, OidcTransaction
+from restante.models.members import OidcTransaction
 from restante.permissions.roles import Role
 from testkit.factories import Tenant
 from testkit.serving import SECRET_KEY
@@ -57,8 +58,8 @@ def finish_login(
     return database.run(lambda s: consume_login_state(s, SEALER, state=state, browser=browser))
 
 
-def invited(database: TestDatabase, tenant: Tenant, role: Role = Role.OPERATOR) -> Operator:
-    return database.run(lambda s: invite_operator(s, tenant.id, email=EMAIL, role=role))
+def invited(database: TestDatabase, tenant: Tenant, role: Role = Role.OPERATOR) -> Member:
+    return database.run(lambda s: create_member(s, tenant.id, email=EMAIL, role=role))
 
 
 def test_login_state_is_single_use_browser_bound_and_expires(database: TestDatabase) -> None:
@@ -124,7 +125,7 @@ def test_bound_identity_cannot_take_second_invitation(
     who = invited(database, tenant)
     database.run(lambda s: resolve_by_invitation(s, PERSON, FROM))
     database.run(
-        lambda s: invite_operator(s, tenant.id, email="new@example.com", role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, tenant.id, email="new@example.com", role=Role.TENANT_ADMIN)
     )
     moved = OidcIdentity(PERSON.issuer, PERSON.subject, "new@example.com", email_verified=True)
     found = database.run(lambda s: resolve_by_invitation(s, moved, FROM))
@@ -166,16 +167,14 @@ def test_login_replaces_the_previous_session(database: TestDatabase, tenant: Ten
     assert database.run(lambda s: resume_session(s, first.token)) is None
     found = database.run(lambda s: resume_session(s, second.token))
     assert found is not None
-    assert (found.operator.id, found.method.value, found.in_sudo_mode) == (who.id, "oidc", True)
+    assert (found.member.id, found.method.value, found.in_sudo_mode) == (who.id, "oidc", True)
     database.clock_offset += timedelta(minutes=10, seconds=1)
     found = database.run(lambda s: resume_session(s, second.token))
     assert found is not None
     assert not found.in_sudo_mode
 
 
-def test_groups_create_update_and_lock_out_operators(
-    database: TestDatabase, tenant: Tenant
-) -> None:
+def test_groups_create_update_and_lock_out_members(database: TestDatabase, tenant: Tenant) -> None:
     named = encode_id(Prefix.TENANT, tenant.id)
     groups = GroupMapping(
         "groups",
@@ -185,7 +184,7 @@ def test_groups_create_update_and_lock_out_operators(
         },
     )
 
-    def come(*names: str) -> list[Operator] | UnknownUserReason:
+    def come(*names: str) -> list[Member] | UnknownUserReason:
         person = OidcIdentity(
             PERSON.issuer, "s", EMAIL, email_verified=True, groups=frozenset(names)
         )
@@ -198,5 +197,5 @@ def test_groups_create_update_and_lock_out_operators(
     assert isinstance(changed, list)
     assert [(item.id, item.role) for item in changed] == [(created[0].id, Role.TENANT_ADMIN)]
     assert come("others") is UnknownUserReason.NO_GROUP
-    count = database.run(lambda s: len(s.execute(select(Member.__table__)).all()))
+    count = database.run(lambda s: len(s.execute(select(models.members.Member.__table__)).all()))
     assert count == 1

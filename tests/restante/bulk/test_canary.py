@@ -183,7 +183,7 @@ def test_canary_goes_to_an_agent_that_is_online(inbox: AgentInbox, online: int) 
     assert read(inbox, job_id).canary_id == ids[online][0]
 
 
-def test_operator_can_skip_the_wait(inbox: AgentInbox) -> None:
+def test_member_can_skip_the_wait(inbox: AgentInbox) -> None:
     job_id, ids = start_canary_job(inbox)
     inbox.run(lambda s: remaining.skip_canary(s, admin_of(inbox.tenant), job_id))
     work_off(inbox)

@@ -10,7 +10,7 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.callbacks.approval import apply_decision
@@ -86,7 +86,7 @@ class Hooks:
 
     def decide_in(self, session: Session, one: Callback, step: CallbackTransition) -> Callback:
         """Apply a decision in an existing transaction."""
-        who = Administrator(one.tenant_id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+        who = AdminCaller(one.tenant_id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
         return apply_decision(session, who, one.public_id, step, reason="agreed", url=one.url)
 
     def now(self, one: Callback) -> Callback:

@@ -71,7 +71,7 @@ def mutants() -> Iterator[Mutant]:
                         within = list(ast.walk(copy))[index]
                         assert isinstance(within, ast.BoolOp)
                         left_out = ast.unparse(within.values[place])
-                        # substitute the operator's neutral value
+                        # substitute the member's neutral value
                         within.values[place] = ast.Constant(isinstance(within.op, ast.And))
                         yield Mutant(module, owner, copy, f"without {left_out}"[:60])
 

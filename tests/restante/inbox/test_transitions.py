@@ -20,7 +20,7 @@ from restante.errors import RestanteError
 from restante.inbox import locks, rows, transitions, waiting
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
-from restante.inbox.leasing.operator_release import release_leases
+from restante.inbox.leasing.member_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import FINAL_STATUSES, MAX_ASKS, STATUS_BY_STATE, State, Status, Trigger
 from restante.models.coordination import Assignment

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from restante.accounts.operators import Operator, disable_operator, invite_operator
+from restante.accounts.members import Member, create_member, deactivate_member
 from restante.accounts.suspension import save_status
 from restante.egress.policy import Policy
 from restante.member_notifications import items, notifier
@@ -56,13 +56,13 @@ class Team:
     def restart(self, key: str = SECRET_KEY) -> None:
         self.notifier = MemberNotifier(self.database, self.receiver.egress, [key], CONSOLE)
 
-    def add_member(self, email: str, url: str = URL) -> Operator:
-        invite = partial(invite_operator, tenant_id=self.tenant.id, email=email, role=Role.OPERATOR)
+    def add_member(self, email: str, url: str = URL) -> Member:
+        invite = partial(create_member, tenant_id=self.tenant.id, email=email, role=Role.OPERATOR)
         member = self.database.run(invite)
         self.save(member, url)
         return member
 
-    def save(self, member: Operator, url: str = URL, message_format: str = "ntfy") -> None:
+    def save(self, member: Member, url: str = URL, message_format: str = "ntfy") -> None:
         save = partial(save_channel, policy=Policy(), secret_keys=[SECRET_KEY])
         self.database.run(lambda s: save(s, member, message_format=message_format, url=url))
 
@@ -284,7 +284,7 @@ def test_members_share_alerts_but_not_questions_or_tenants(
 
 def test_disabled_member_gets_nothing(team: Team) -> None:
     team.quarantine()
-    team.database.run(lambda s: disable_operator(s, team.tenant.id, team.member.id))
+    team.database.run(lambda s: deactivate_member(s, team.tenant.id, team.member.id))
     assert team.database.run(lambda s: find_channel(s, team.member.id)) is None
     team.save(team.member)  # A request that was already in progress.
     team.run()

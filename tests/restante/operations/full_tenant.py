@@ -50,7 +50,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
     "member_channel": [{"format": "ntfy", "history": b"{}"}],
     "memory_entry": [{"deleted_at": None}, {"value": None}],
     "operator": [{"role": "tenant_admin", "status": "active"}],
-    "operator_session": [{"method": "link"}],
+    "member_session": [{"method": "link"}],
     "schedule": [{"delayed_reason": None}],
     "sign_in_link": [{"purpose": "invite"}],
     "signing_key": [{"public_jwk": None}],

@@ -1,10 +1,10 @@
-"""Test the permission table that services and operators share."""
+"""Test the permission table that services and members share."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import Administrator, Operator, OperatorStatus
+from restante.accounts.members import AdminCaller, Member, MemberStatus
 from restante.audit.entries import IN_PROCESS
 from restante.errors import InsufficientScope
 from restante.permissions.principal import Principal, PrincipalKind
@@ -23,14 +23,14 @@ TENANT = bytes(16)
 READ = ProjectScope("p", ScopeAction.READ)
 
 
-def service(*scopes: Scope) -> Administrator:
+def service(*scopes: Scope) -> AdminCaller:
     caller = Principal(TENANT, PrincipalKind.SERVICE, bytes(16), "s", frozenset(scopes), {})
-    return Administrator.from_service(caller, IN_PROCESS)
+    return AdminCaller.from_service(caller, IN_PROCESS)
 
 
-def operator(role: Role, *, sudo: bool = True, tenant: bytes | None = TENANT) -> Administrator:
-    caller = Operator(bytes(16), tenant, None, "o@example.com", role, OperatorStatus.ACTIVE)
-    return Administrator.from_operator(caller, IN_PROCESS, sudo=sudo)
+def operator(role: Role, *, sudo: bool = True, tenant: bytes | None = TENANT) -> AdminCaller:
+    caller = Member(bytes(16), tenant, None, "o@example.com", role, MemberStatus.ACTIVE)
+    return AdminCaller.from_member(caller, IN_PROCESS, sudo=sudo)
 
 
 @pytest.mark.parametrize("right", list(Permission))
@@ -72,7 +72,7 @@ def test_write_scope_implies_read() -> None:
     )
     assert scopes_for_permission(Permission.AGENTS_WRITE) == (TenantScope.AGENTS_WRITE,)
     assert scopes_for_permission(Permission.AUDIT_READ) == (TenantScope.AUDIT_READ,)
-    assert scopes_for_permission(Permission.OPERATORS_WRITE) == ()
+    assert scopes_for_permission(Permission.MEMBERS_WRITE) == ()
 
 
 def test_any_of_several_permissions_is_enough() -> None:
@@ -82,7 +82,7 @@ def test_any_of_several_permissions_is_enough() -> None:
     operator(Role.TENANT_ADMIN, sudo=False).require(Permission.GRANTS_WRITE, Permission.AGENTS_READ)
 
 
-def missing_scopes(who: Administrator, *scopes: Scope) -> tuple[str | None, str | None]:
+def missing_scopes(who: AdminCaller, *scopes: Scope) -> tuple[str | None, str | None]:
     """Return the scopes missing to grant these scopes, and to act as their holder."""
     found: list[str | None] = []
     for check in (who.require_can_grant, who.require_can_act_as):

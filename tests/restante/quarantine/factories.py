@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk import jobs
 from restante.bulk.jobs import TriageAction, TriageRequest
@@ -16,9 +16,9 @@ BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})
 EVERYTHING = FailureFilter()
 
 
-def admin_of(tenant: Tenant, scopes: frozenset = BOTH) -> Administrator:
+def admin_of(tenant: Tenant, scopes: frozenset = BOTH) -> AdminCaller:
     by = AuditContext(Actor(ActorKind.SERVICE, tenant.service.public_id))
-    return Administrator(tenant.id, by, scopes=scopes)
+    return AdminCaller(tenant.id, by, scopes=scopes)
 
 
 def poison(inbox: AgentInbox, count: int, *, message: str = "bad 1", **members) -> list[bytes]:

@@ -83,8 +83,8 @@ def test_caller_cannot_overwrite_values_redacted_for_them(inbox: AgentInbox) -> 
     ruled = update(Tenant).where(Tenant.tenant_id == inbox.tenant.id)
     ruled = ruled.values(redacted_paths='["/customer/iban"]')
     inbox.run(lambda s: s.execute(ruled))
-    operator = replace(admin_of(inbox.tenant), role=Role.OPERATOR)
+    member = replace(admin_of(inbox.tenant), role=Role.OPERATOR)
     for verb in (jobs.preview_job, jobs.start_job):
         with unchanged(inbox.database), pytest.raises(PermissionDenied, match="Ask a tenant admin"):
-            inbox.run(lambda s, v=verb: v(s, operator, amendment(ids[0])))
+            inbox.run(lambda s, v=verb: v(s, member, amendment(ids[0])))
     assert read(inbox, start(inbox, amendment(ids[0]))).total == 1

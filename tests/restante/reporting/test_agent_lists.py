@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import insert
 
 from restante.accounts.clients import Client, find_client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.callbacks.callbacks import (
     CallbackTransition,
@@ -29,11 +29,11 @@ from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
 
-BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
+BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 
 
-def operator(tenant: Tenant) -> Administrator:
-    return Administrator(tenant.id, BY, role=Role.OPERATOR)
+def operator(tenant: Tenant) -> AdminCaller:
+    return AdminCaller(tenant.id, BY, role=Role.OPERATOR)
 
 
 def machine(inbox: AgentInbox) -> Client:

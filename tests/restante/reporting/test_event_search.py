@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.erasure.events import erase
 from restante.ids import Prefix, decode_id
@@ -31,7 +31,7 @@ def inbox(database: TestDatabase) -> AgentInbox:
 
 def find(inbox: AgentInbox, **filters: Any) -> list[bytes | None]:
     """Return the ids of all matching events, read in small pages."""
-    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     found, token = [], None
     while True:
         page = inbox.run(
@@ -86,7 +86,7 @@ def test_old_unfinished_events_are_on_the_first_page(
     inbox.take(limit=1, lease_seconds=3_600)
     for _ in range(3):
         inbox.cancel(inbox.publish().event_id)
-    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     search = partial(event_search.list_tenant_events, administrator=administrator, limit=7)
     for status, event_id in expected.items():
         page = inbox.run(partial(search, filters=EventFilter(status=status)))
@@ -99,7 +99,7 @@ def test_old_unfinished_events_are_on_the_first_page(
 def test_values_of_scheduled_events_are_found(database: TestDatabase, inbox: AgentInbox) -> None:
     inbox.publish(type="yearly.report", ordering_key='Yearly "ü"', delay_seconds=3_600)
     make_tenant(database).agent().publish(type="yearly.foreign", delay_seconds=3_600)
-    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     search = partial(find_event_values, administrator=administrator, limit=5)
     assert inbox.run(partial(search, text="EARLY")).by_field["type"] == ["yearly.report"]
     assert inbox.run(partial(search, text='yearly "ü')).by_field["ordering_key"] == ['Yearly "ü"']
@@ -110,7 +110,7 @@ def test_erased_keys_are_not_found(inbox: AgentInbox) -> None:
     erased = inbox.publish(**keys).event_id
     inbox.run(lambda s: erase(s, inbox.tenant.id, "test", event_ids=[erased]))
     assert find(inbox, correlation_id="person") == find(inbox, ordering_key="person") == []
-    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     values = inbox.run(lambda s: find_event_values(s, administrator, "person", limit=5))
     assert not any(values.by_field.values())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk.jobs import list_jobs
 from restante.errors import NotFound
@@ -27,11 +27,11 @@ from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
 
-BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
+BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 
 
-def operator(tenant_id: bytes) -> Administrator:
-    return Administrator(tenant_id, BY, role=Role.OPERATOR)
+def operator(tenant_id: bytes) -> AdminCaller:
+    return AdminCaller(tenant_id, BY, role=Role.OPERATOR)
 
 
 def events(

@@ -9,7 +9,7 @@ import orjson
 import pytest
 from sqlalchemy import delete, select, update
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.library import message
@@ -58,8 +58,8 @@ def execute(inbox: AgentInbox, statement: Any) -> None:
     inbox.run(lambda s: s.execute(statement))
 
 
-def as_admin(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Administrator:
-    return Administrator(tenant.id, IN_PROCESS, role=role)
+def as_admin(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> AdminCaller:
+    return AdminCaller(tenant.id, IN_PROCESS, role=role)
 
 
 def test_each_occurrence_is_published_once_with_the_creator_as_producer(inbox: AgentInbox) -> None:
@@ -261,12 +261,12 @@ def test_due_schedules_are_batched_by_count_and_size(
 
 def test_only_an_admin_of_the_tenant_manages_the_schedules_of_others(inbox: AgentInbox) -> None:
     schedule_id = add_schedule(inbox)
-    operator, stranger = (
+    member, stranger = (
         as_admin(inbox.tenant, Role.OPERATOR),
         as_admin(make_tenant(inbox.database)),
     )
     with pytest.raises(PermissionDenied):
-        inbox.run(lambda s: manage.delete_schedule(s, operator, IN_PROCESS, schedule_id))
+        inbox.run(lambda s: manage.delete_schedule(s, member, IN_PROCESS, schedule_id))
     with pytest.raises(NotFound):
         inbox.run(lambda s: manage.delete_schedule(s, stranger, IN_PROCESS, schedule_id))
     deleted = inbox.run(

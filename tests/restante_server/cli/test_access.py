@@ -69,4 +69,4 @@ def test_unknown_names_and_other_tenants_are_refused(cli: Cli) -> None:
 def test_unknown_name_error_names_the_list_command(cli: Cli) -> None:
     assert "`restante agent list`" in cli.error("agent show --tenant acme nobody")
     assert "`restante tenant list`" in cli.error("agent list --tenant nobody")
-    assert "`restante operator list`" in cli.error("operator link --email nobody@example.com")
+    assert "`restante member list`" in cli.error("member link --email nobody@example.com")

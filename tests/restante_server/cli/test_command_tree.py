@@ -31,7 +31,7 @@ COMMANDS = {
     "project update": ("--tenant", "--keep-payload-seconds"),
     "service create": ("--tenant", "--name", "--scope"),
     "source create": ("--tenant", "--name", "--scheme", "--recipient", "--if-missing"),
-    "operator invite": ("--tenant", "--email", "--role"),
+    "member invite": ("--tenant", "--email", "--role"),
 }
 REPEATED = {"--grant", "--capability", "--scope", "--recipient"}
 

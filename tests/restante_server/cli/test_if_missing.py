@@ -20,8 +20,8 @@ COMMANDS = (
     "service create --tenant acme --name ci --scope agent:main:publish",
     "source create --tenant acme --name hub --scheme github --project main --to alice",
     "client create --name editor --redirect-uri http://localhost/callback",
-    "operator invite --tenant acme --email Ada@example.com --role operator",
-    "operator invite --email root@example.com --role platform_admin",
+    "member invite --tenant acme --email Ada@example.com --role operator",
+    "member invite --email root@example.com --role platform_admin",
 )
 COPIES = 3
 

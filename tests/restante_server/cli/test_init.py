@@ -50,7 +50,7 @@ def test_init_sets_up_the_current_folder(monkeypatch: pytest.MonkeyPatch) -> Non
     assert (tenant["name"], tenant["require_signatures"]) == ("acme", True)
     (project,) = succeed("project list")["projects"]
     assert (project["slug"], project["keep_payload_seconds"]) == ("main", 7 * 86_400)
-    (admin,) = succeed("operator list")["operators"]
+    (admin,) = succeed("member list")["members"]
     assert (admin["email"], admin["role"]) == ("ada@example.com", "tenant_admin")
     assert not [file for file in Path("instance").iterdir() if file.stat().st_mode & 0o077]
     assert load_serve_settings("192.0.2.1", None)[0].public_url == URL
@@ -74,7 +74,7 @@ def test_repeated_init_changes_nothing_whatever_its_arguments() -> None:
         assert again["url"] != first["url"]
         assert not again["created"]
     for option, remedy in (
-        ("--email bob@example.com", "restante operator invite"),
+        ("--email bob@example.com", "restante member invite"),
         ("--tenant other", "restante tenant create"),
         ("--url https://other.example.com", config.PUBLIC_URL_FILE),
     ):
@@ -82,7 +82,7 @@ def test_repeated_init_changes_nothing_whatever_its_arguments() -> None:
         assert (result.exit_code, result.stdout) == (1, "")
         assert remedy in result.stderr
     assert read_state() == before
-    succeed("operator disable --email ada@example.com")
+    succeed("member disable --email ada@example.com")
     assert "disabled" in run(INIT).stderr
 
 
@@ -128,8 +128,8 @@ def test_tenant_is_optional_until_there_are_two() -> None:
         "agent disable packer",
         "source list",
         "quarantine list",
-        "operator invite --email bob@example.com --role operator",
-        "operator list",
+        "member invite --email bob@example.com --role operator",
+        "member list",
     )
     succeed(INIT)
     for words in commands:

@@ -43,7 +43,7 @@ ROWS: dict[str, dict[str, Any]] = {
     "restante_sign_in_link": {
         "link_hash": bytes(32),
         "purpose": "invite",
-        "operator_id": bytes(16),
+        "member_id": bytes(16),
     },
     "restante_used_challenge": {"challenge_hash": bytes(32)},
     "restante_form_draft": {
@@ -59,10 +59,10 @@ ROWS: dict[str, dict[str, Any]] = {
         "verifier_encrypted": b"v",
         "return_path": "/",
     },
-    "restante_operator_session": {
+    "restante_member_session": {
         "session_id": bytes(16),
         "token_hash": bytes(32),
-        "operator_id": bytes(16),
+        "member_id": bytes(16),
         "method": "link",
     },
 }

@@ -28,7 +28,7 @@ LIFE_SECONDS = 600
 
 @dataclass
 class FakeOAuthServer:
-    """An OAuth server behind a mock transport. `decision` is the operator's, or None while pending.
+    """An OAuth server behind a mock transport. `decision` is the member's, or None while pending.
 
     Each of `next_faults` replaces one response of the token endpoint, after the request took effect.
     """

@@ -103,7 +103,7 @@ def test_login_shows_the_code_polls_and_stores_the_tokens(device: Device) -> Non
     assert tokens.expires_at == device.clock.now + 600
 
 
-def test_operator_chooses_the_agent_and_default_scopes(device: Device) -> None:
+def test_member_chooses_the_agent_and_default_scopes(device: Device) -> None:
     device.approve_after(0)
     result = device.log_in("restante-agent")
     assert "scope" not in device.server.requests[0]

@@ -17,7 +17,7 @@ from testkit import debian
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
-from tests.sdk.cli.test_login import Machine, Operator
+from tests.sdk.cli.test_login import Machine, Member
 from tests.sdk.real_server import COMMAND, Server
 
 pytestmark = pytest.mark.slow
@@ -92,9 +92,9 @@ def machine(real_server: Server, desktop: Desktop, tmp_path: Path) -> Machine:
 
 def log_in(machine: Machine, *options: str) -> str:
     login = machine.start(*options)
-    operator = Operator(machine.server, machine.server.tenant, f"{uuid4()}@example.com")
-    with closing(operator.http):
-        operator.decide("/device/approve", machine.read_code(login))
+    member = Member(machine.server, machine.server.tenant, f"{uuid4()}@example.com")
+    with closing(member.http):
+        member.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0, login.tail()
     return login.log.read_text()
 

@@ -1,4 +1,4 @@
-"""`restante-agent login` against a real server, with an operator who uses its device page."""
+"""`restante-agent login` against a real server, with a member who uses its device page."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     created.served.stop()
 
 
-class Operator:
+class Member:
     """A browser without JavaScript, signed in with an invitation link."""
 
     def __init__(self, server: Server, tenant: str, email: str, **options: Any) -> None:
         link = server.command.json(
-            "operator", "invite", "--tenant", tenant, "--email", email, "--role", "tenant_admin"
+            "member", "invite", "--tenant", tenant, "--email", email, "--role", "tenant_admin"
         )["url"]
         url = server.served.settings["RESTANTE_PUBLIC_URL"]
         self.http = httpx2.Client(base_url=url, follow_redirects=True, **options)
@@ -135,7 +135,7 @@ def test_approved_login_works_for_all_commands_until_logout(
 ) -> None:
     agent = server.agent().client_id
     login = machine.start("--agent", agent)
-    Operator(server, server.tenant, "ops@example.com").decide(
+    Member(server, server.tenant, "ops@example.com").decide(
         "/device/approve", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 0
@@ -190,9 +190,7 @@ def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
     )
     other.begin(StoredTokens("rstr_1", "agt_1"))
     login = machine.start("--json", "--agent", "picked")
-    Operator(server, strict, "strict@example.com").decide(
-        "/device/approve", machine.read_code(login)
-    )
+    Member(server, strict, "strict@example.com").decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0
     output = json.loads(login.log.read_text().splitlines()[-1])
     assert (output["agent_id"], output["url"]) == (agent, server.served.url)
@@ -222,9 +220,9 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
             patch.chdir(tmp_path)
             login = machine.start("--url", nginx.url, "--agent", agent, "--ca-file", "ca.pem")
         tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
-        operator = Operator(server, server.tenant, "ops@example.com", verify=tls)
-        stack.callback(operator.http.close)
-        operator.decide("/device/approve", machine.read_code(login))
+        member = Member(server, server.tenant, "ops@example.com", verify=tls)
+        stack.callback(member.http.close)
+        member.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0
         store = SavedLogin(nginx.url, agent, base=tmp_path / "state")
         tokens = store.read()
@@ -236,7 +234,7 @@ def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.Mon
 
 def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> None:
     login = machine.start("--agent", "wanted")
-    Operator(server, server.tenant, "third@example.com").decide(
+    Member(server, server.tenant, "third@example.com").decide(
         "/device/approve", machine.read_code(login), project=PROJECT
     )
     assert machine.wait_for_exit(login) == 0
@@ -253,7 +251,7 @@ def test_default_question_inbox_needs_a_login(server: Server) -> None:
 
 def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machine) -> None:
     login = machine.start("--agent", server.agent().client_id, "--json")
-    Operator(server, server.tenant, "second@example.com").decide(
+    Member(server, server.tenant, "second@example.com").decide(
         "/device/refuse", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 5
@@ -296,7 +294,7 @@ def test_running_listener_gets_events_of_a_newly_granted_project(
     with ExitStack() as stack:
         agent = server.agent().client_id
         login = machine.start("--agent", agent)
-        admin = Operator(server, server.tenant, "grants@example.com")
+        admin = Member(server, server.tenant, "grants@example.com")
         admin.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0
         log = machine.folder / "listen.log"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.cli.test_login import Operator
+from tests.sdk.cli.test_login import Member
 from tests.sdk.harness.test_approvals import EMAIL, Questions
 from tests.sdk.harness.workstation import Workstation, open_workstation
 from tests.sdk.real_server import Server
@@ -21,12 +21,12 @@ def station(real_server: Server, tmp_path: Path) -> Iterator[Workstation]:
 
 
 @pytest.fixture(scope="session")
-def person(real_server: Server) -> Iterator[Operator]:
-    operator = Operator(real_server, real_server.tenant, EMAIL)
-    with closing(operator.http):
-        yield operator
+def person(real_server: Server) -> Iterator[Member]:
+    member = Member(real_server, real_server.tenant, EMAIL)
+    with closing(member.http):
+        yield member
 
 
 @pytest.fixture
-def questions(real_server: Server, station: Workstation, person: Operator) -> Questions:
+def questions(real_server: Server, station: Workstation, person: Member) -> Questions:
     return Questions(real_server, station, person)

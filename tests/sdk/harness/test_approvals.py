@@ -20,7 +20,7 @@ from restante_agent.cli.record_store import RecordStore
 from testkit.processes import Process, is_running
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.console.support.html import parse
-from tests.sdk.cli.test_login import Machine, Operator
+from tests.sdk.cli.test_login import Machine, Member
 from tests.sdk.harness.test_own_tools import LOCAL, write_servers
 from tests.sdk.harness.workstation import Workstation, list_descendants, open_workstation
 from tests.sdk.real_server import PROJECT, Server
@@ -53,7 +53,7 @@ class DeliveryWithoutWorker(Delivery):
 class Questions:
     """A question inbox, with the person who answers it and the workstation that asks."""
 
-    def __init__(self, server: Server, station: Workstation, person: Operator) -> None:
+    def __init__(self, server: Server, station: Workstation, person: Member) -> None:
         self.server, self.station, self.person = server, station, person
         self.name = f"approvals-{uuid4().hex}"
         self.inbox = station.stack.enter_context(server.named_agent(self.name).client())
@@ -157,7 +157,7 @@ def test_accepted_call_changes_only_what_its_question_named(
     [("claude", "Write", "--allowedTools=Write"), ("codex", "shell", ":workspace_roots=write")],
 )
 def test_denied_call_is_in_the_log_and_on_the_events_page(
-    station: Workstation, person: Operator, harness: str, tool: str, remedy: str
+    station: Workstation, person: Member, harness: str, tool: str, remedy: str
 ) -> None:
     write = ("Write", {"file_path": str(station.folder / "new"), "content": "x"})
     station.call_tools(write if harness == "claude" else ("exec_command", {"cmd": "touch new"}))
@@ -373,7 +373,7 @@ def test_wait_outlasts_the_timeout_and_a_server_restart(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with open_workstation(server, tmp_path / "home") as station:
         station.stack.callback(server.served.stop)
-        questions = Questions(server, station, Operator(server, server.tenant, EMAIL))
+        questions = Questions(server, station, Member(server, server.tenant, EMAIL))
         station.stack.callback(questions.person.http.close)
         station.call_tools(append("one"))
         questions.listen("--timeout=20")

@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 from testkit.waiting import wait_until
-from tests.sdk.cli.test_login import Machine, Operator, scopes
+from tests.sdk.cli.test_login import Machine, Member, scopes
 from tests.sdk.mcp.mcp_client import publish_note
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 
@@ -159,8 +159,8 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
     grants = tuple(f"agent:{PROJECT}:{verb}" for verb in verbs)
     agent_id = command.create_agent(tenant, "signing", grants=grants)["client_id"]
     login = machine.start("--agent", agent_id, *scopes(*verbs))
-    operator = Operator(real_server, tenant, "mcp@example.com")
-    operator.decide("/device/approve", machine.read_code(login))
+    member = Member(real_server, tenant, "mcp@example.com")
+    member.decide("/device/approve", machine.read_code(login))
     assert machine.wait_for_exit(login) == 0
     server = StdioServer(machine.environment, "--project", PROJECT)
     with server.process:

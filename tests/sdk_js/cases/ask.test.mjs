@@ -192,7 +192,7 @@ test("requirePerson returns the proof, and refuses a result that only claims it"
 test("only the server's own report proves who answered", () => {
   const report = (producer) => getDeliveryReport({ type: "delivery_report", producer, payload: { answered_by: person } });
   assert.deepEqual(report({ kind: "server" }).answered_by, person);
-  for (const producer of [{ kind: "operator" }, { kind: "service" }, undefined]) {
+  for (const producer of [{ kind: "member" }, { kind: "service" }, undefined]) {
     assert.equal(report(producer).answered_by, undefined);
   }
 });

@@ -33,7 +33,7 @@ class EventStatus(StrEnum):
 class Producer:
     """The publisher of an event, as verified by the server.
 
-    `kind` is `agent`, `service`, `source` (an inbound webhook), `operator` or `server`.
+    `kind` is `agent`, `service`, `source` (an inbound webhook), `member` or `server`.
     """
 
     kind: str = ""
@@ -44,7 +44,7 @@ class Producer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnsweredBy:
-    """The operator who answered a question in the console, as verified by the server."""
+    """The member who answered a question in the console, as verified by the server."""
 
     id: str
     email: str
@@ -126,7 +126,7 @@ class Event:
         if self.type != "delivery_report" or self.payload is None:
             return None
         report = decode(DeliveryReport, self.payload)
-        # An amended report has an operator or a service as its producer, so it proves nothing.
+        # An amended report has a member or a service as its producer, so it proves nothing.
         is_proven = self.producer is not None and self.producer.kind == "server"
         return report if is_proven else dataclasses.replace(report, answered_by=None)
 

@@ -110,11 +110,11 @@ def log_in(
 ) -> Exchange[NewLogin]:
     """Log in as `client_id`, store the tokens in `open_store(agent_id)`, and revoke the previous ones.
 
-    `host` is the machine name that the operator sees. `wall` returns the Unix time. With
-    `agent_name`, the login is for the agent with this name, which the operator can create.
+    `host` is the machine name that the member sees. `wall` returns the Unix time. With
+    `agent_name`, the login is for the agent with this name, which the member can create.
 
     Raises:
-        LoginDenied: The operator denied the login or chose another agent, or the code expired.
+        LoginDenied: The member denied the login or chose another agent, or the code expired.
         LoginBusy: Another process holds the store's lock.
         ConfigurationError: The tokens cannot be stored.
 

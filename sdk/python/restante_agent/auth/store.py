@@ -30,7 +30,7 @@ from restante_agent.storage import check_state_directory, state_directory, state
 from restante_agent.urls import validate_base_url
 
 ANY_AGENT = "restante-agent"
-"""The OAuth client ID for a login whose agent the operator chooses."""
+"""The OAuth client ID for a login whose agent the member chooses."""
 _FILE_NAME = "login.json"
 _ENDED_FILE_NAME = "login-ended.json"
 _FILE_VERSION = 1

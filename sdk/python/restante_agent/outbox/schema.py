@@ -28,7 +28,7 @@ ADDED_COLUMNS = ("attempts", "last_error")
 """The columns that `outbox init` adds to an outbox from an earlier version."""
 MAX_ATTEMPTS = 5
 IS_UNRESOLVED = "replayed_at IS NULL AND dismissed_at IS NULL"
-"""The condition for poison rows that still need an operator."""
+"""The condition for poison rows that still need a member."""
 MAX_KEY_LENGTH = 128
 INSTALL_HINT = "Run `pip install 'restante-agent[outbox]'` in this environment."
 URL_FORMAT = (

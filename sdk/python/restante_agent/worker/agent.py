@@ -235,7 +235,7 @@ class Agent(_BaseAgent):
             Outage: With `until_empty`, events remain in the inbox because of an outage.
             RestanteError: Retrying cannot help, as with `NotFound` or `ConfigurationError`. Access
                 errors are raised only if the agent never had access, or with `until_empty`.
-                Otherwise the agent waits until an operator restores its access.
+                Otherwise the agent waits until a member restores its access.
 
         """
         runtime = ThreadRuntime(self._config.concurrency)

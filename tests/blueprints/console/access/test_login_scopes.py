@@ -19,7 +19,7 @@ from restante.permissions.roles import Role
 from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.console.support.operators import APPLY, PREVIEW, ScopeSetup
+from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
 from tests.blueprints.support.world import Caller, World, verbs
 
 DEVICE_CODE = "urn:ietf:params:oauth:grant-type:device_code"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.support.world import World, unknown_id
@@ -26,12 +26,12 @@ ACTION_PATHS = (
 
 
 @pytest.fixture
-def manager(world: World) -> Operator:
-    return make_operator(world, role=Role.TENANT_ADMIN, email="boss@example.com")
+def manager(world: World) -> Member:
+    return make_member(world, role=Role.TENANT_ADMIN, email="boss@example.com")
 
 
 @pytest.fixture
-def admin(world: World, manager: Operator) -> Browser:
+def admin(world: World, manager: Member) -> Browser:
     return signed_in(world, manager)
 
 
@@ -41,7 +41,7 @@ def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: 
     response = admin.send("/members/invite", email="New@example.com", role="operator")
     assert response.headers["Cache-Control"] == "no-store"
     first = admin.page.one("p", id="link").text
-    assert actions(world)[-2:] == [("operator.invite", "done"), ("link.create", "done")]
+    assert actions(world)[-2:] == [("member.invite", "done"), ("link.create", "done")]
     admin.get("/members")
     emails = [item.text for item in admin.page.all("th", scope="row")]
     assert emails == ["boss@example.com", "new@example.com"]
@@ -70,12 +70,12 @@ def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: 
 def test_role_change_ends_sessions_and_applies_at_next_sign_in(
     world: World, admin: Browser
 ) -> None:
-    staff = make_operator(world)
+    staff = make_member(world)
     his = signed_in(world, staff)
     path = f"/members/{staff.public_id}"
     admin.get(path)
     assert admin.send(f"{path}/role", role="tenant_admin").headers["Location"] == path
-    assert audit_entries(world)[-1].reason == "role changed from operator to tenant_admin"
+    assert audit_entries(world)[-1].reason == "role changed from member to tenant_admin"
     assert his.get("/overview").headers["Location"].startswith("/sign-in")
     his.signs_in(staff)
     assert his.get("/settings").status_code == 200
@@ -83,25 +83,25 @@ def test_role_change_ends_sessions_and_applies_at_next_sign_in(
 
 
 def test_member_can_be_disabled_and_enabled(world: World, admin: Browser) -> None:
-    staff = make_operator(world)
+    staff = make_member(world)
     his = signed_in(world, staff)
     path = f"/members/{staff.public_id}"
     admin.get(path)
     assert "1 active session will end immediately" in admin.page.text
     admin.send(f"{path}/disable")
-    assert actions(world)[-1] == ("operator.disable", "done")
+    assert actions(world)[-1] == ("member.disable", "done")
     assert his.get("/account").status_code == 303
     admin.get(path)
     assert "This member is disabled." in admin.page.text
     admin.send(f"{path}/enable")
-    assert actions(world)[-1] == ("operator.enable", "done")
+    assert actions(world)[-1] == ("member.enable", "done")
     assert his.signs_in(staff).status_code == 303
 
 
 def test_last_admin_cannot_be_disabled_or_demoted(
-    world: World, admin: Browser, manager: Operator
+    world: World, admin: Browser, manager: Member
 ) -> None:
-    make_operator(world, role=Role.TENANT_ADMIN, email="invited@example.com")
+    make_member(world, role=Role.TENANT_ADMIN, email="invited@example.com")
     path = f"/members/{manager.public_id}"
     for act, form in (("disable", {}), ("role", {"role": "operator"})):
         admin.get(path)
@@ -114,7 +114,7 @@ def test_last_admin_cannot_be_disabled_or_demoted(
 
 
 def test_admin_can_end_one_or_all_sessions_of_a_member(world: World, admin: Browser) -> None:
-    staff = make_operator(world)
+    staff = make_member(world)
     browsers = [signed_in(world, staff) for _ in range(3)]
     path = f"/members/{staff.public_id}"
 
@@ -138,8 +138,8 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(world: World, admin: Brow
 
 def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser) -> None:
     world.tenant("rival", "main")
-    theirs = make_operator(world, "rival", email="r@example.com")
-    platform = make_operator(world, None, role=Role.PLATFORM_ADMIN, email="p@example.com")
+    theirs = make_member(world, "rival", email="r@example.com")
+    platform = make_member(world, None, role=Role.PLATFORM_ADMIN, email="p@example.com")
     form, count = {"csrf": admin.token()}, len(audit_entries(world))
     for named in (theirs.public_id, platform.public_id, unknown_id("opr"), "x"):
         assert admin.get(f"/members/{named}").status_code == 404
@@ -151,7 +151,7 @@ def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser
     assert "r@example.com" not in admin.answer.text
 
 
-def test_wu_038_operator_cannot_view_or_change_members(world: World, manager: Operator) -> None:
+def test_wu_038_operator_cannot_view_or_change_members(world: World, manager: Member) -> None:
     browser = signed_in(world)
     form = {"csrf": browser.token()}
     for path in ("/members", f"/members/{manager.public_id}", "/members/invite"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.accounts.grants import replace_grants
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
@@ -14,7 +14,7 @@ from tests.blueprints.console.support.browser import (
     audit_entries,
     signed_in,
 )
-from tests.blueprints.console.support.operators import APPLY, PREVIEW, ScopeSetup
+from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 
@@ -68,7 +68,7 @@ def test_reason_cannot_add_a_scope_to_the_history(setup: ScopeSetup, padding: in
 
 
 def test_changes_made_since_the_preview_are_kept(setup: ScopeSetup) -> None:
-    who = Administrator(setup.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    who = AdminCaller(setup.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     setup.world.state.database.run(
         lambda s: replace_grants(s, who, setup.agent.id, ["agent:main:read"])
     )
@@ -121,7 +121,7 @@ def test_only_adding_scopes_requires_recent_authentication(setup: ScopeSetup) ->
     assert "agent:main:claim" not in setup.held()
 
 
-def test_wu_038_operator_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
+def test_wu_038_member_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
     other = signed_in(setup.world, email="o@example.com")
     other.get("/scopes")
     assert "read, claim, publish" in other.page.text

@@ -7,7 +7,7 @@ import pytest
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.console.support.operators import PREVIEW, ScopeSetup
+from tests.blueprints.console.support.members import PREVIEW, ScopeSetup
 from tests.blueprints.support.world import World, verbs
 
 GRANTED = {"class": "panel granted"}

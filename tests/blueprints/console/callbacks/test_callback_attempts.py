@@ -65,9 +65,9 @@ def test_excerpt_is_escaped_audited_and_only_for_admins(setup: CallbackSetup) ->
     entry = audit_entries(setup.world)[-1]
     assert (entry.action, entry.target) == ("payload.read", event_id)
 
-    operator = signed_in(setup.world, email="operator@example.com")
-    assert "Show response" not in operator.get(path).text
-    assert operator.post(f"{path}/response", {"csrf": operator.token()}).status_code == 403
+    member = signed_in(setup.world, email="operator@example.com")
+    assert "Show response" not in member.get(path).text
+    assert member.post(f"{path}/response", {"csrf": member.token()}).status_code == 403
     assert "DE89" not in setup.agent.get(f"A/callbacks/{callback_id}/attempts").text
     setup.does(callback_id, "reject")
     assert "DE89" not in setup.admin.post(f"{path}/response", {"csrf": setup.admin.token()}).text
@@ -125,7 +125,7 @@ def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:
 @pytest.mark.slow
 def test_network_causes_are_shown_only_to_admins(setup: CallbackSetup) -> None:
     callback_id = setup.approve_new()
-    operator = signed_in(setup.world, email="operator@example.com")
+    member = signed_in(setup.world, email="operator@example.com")
     cases: list[tuple[dict[str, Any], FailureCause | None, str]] = [
         ({"error": "no such host"}, None, "DNS lookup failed"),
         ({"answers": [["10.0.0.7"]]}, None, "Blocked by the address policy"),
@@ -142,6 +142,6 @@ def test_network_causes_are_shown_only_to_admins(setup: CallbackSetup) -> None:
         path = setup.open_latest_attempt(callback_id)
         assert f"Not delivered: {label}" in setup.admin.page.text
         assert "10.0.0.7" not in setup.admin.answer.text
-        operator.get(path)
-        assert "Not delivered: No response" in operator.page.text
-        assert "Duration \N{EN DASH}" in operator.page.text
+        member.get(path)
+        assert "Not delivered: No response" in member.page.text
+        assert "Duration \N{EN DASH}" in member.page.text

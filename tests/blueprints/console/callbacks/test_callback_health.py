@@ -95,11 +95,11 @@ def test_challenge_cause_of_an_approved_webhook_is_shown_only_to_admins(
     setup.outside.receiver.failing = FailureCause.TLS
     setup.does(callback_id, "challenge")
     assert "failed with a TLS error" in read_health_line(setup, callback_id)
-    operator = signed_in(setup.world, email="operator@example.com")
+    member = signed_in(setup.world, email="operator@example.com")
     for path in ("/overview", f"/callbacks/{callback_id}"):
-        operator.get(path)
-        assert "the request got no response" in operator.page.text
-        assert "TLS failed" not in operator.page.text
+        member.get(path)
+        assert "the request got no response" in member.page.text
+        assert "TLS failed" not in member.page.text
 
 
 def test_tokens_in_the_url_are_shown_only_to_admins_on_the_detail_page(
@@ -107,8 +107,8 @@ def test_tokens_in_the_url_are_shown_only_to_admins_on_the_detail_page(
 ) -> None:
     url = "https://hooks.example.com/v1/order-events/Zk81xQ0pLm27?key=hunter2"
     detail = f"/callbacks/{registered(setup.agent, url=url)}"
-    operator = signed_in(setup.world, email="operator@example.com")
-    for browser, path in ((setup.admin, "/callbacks"), (operator, detail)):
+    member = signed_in(setup.world, email="operator@example.com")
+    for browser, path in ((setup.admin, "/callbacks"), (member, detail)):
         html = browser.get(path).text
         assert "hooks.example.com/v1/order-events/…?…" in html
         assert "Zk81" not in html

@@ -93,11 +93,11 @@ def test_submitting_the_test_form_twice_sends_one_request(setup: CallbackSetup) 
 
 def test_unapproved_webhooks_and_operators_cannot_test_or_retry(setup: CallbackSetup) -> None:
     callback_id = registered(setup.agent)
-    operator = signed_in(setup.world, email="operator@example.com")
+    member = signed_in(setup.world, email="operator@example.com")
     for step in ("test", "retry"):
         assert setup.does(callback_id, step).status_code == 409
-        form = {"csrf": operator.token()}
-        assert operator.post(f"/callbacks/{callback_id}/{step}", form).status_code == 403
+        form = {"csrf": member.token()}
+        assert member.post(f"/callbacks/{callback_id}/{step}", form).status_code == 403
     assert len(setup.outside.receiver.addresses) == 1, "only the challenge connected"
 
 

@@ -287,7 +287,7 @@ def test_suspending_and_rejecting_need_no_recent_authentication(setup: CallbackS
         assert setup.row(callback_id).status == status
 
 
-def test_wu_038_operator_can_view_but_not_change_callbacks(setup: CallbackSetup) -> None:
+def test_wu_038_member_can_view_but_not_change_callbacks(setup: CallbackSetup) -> None:
     callback_id = registered(setup.agent)
     other = signed_in(setup.world, email="o@example.com")
     other.get(f"/callbacks/{callback_id}")

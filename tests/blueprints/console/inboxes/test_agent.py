@@ -251,7 +251,7 @@ def test_creating_credentials_requires_recent_authentication(
     assert ("credential.create", "done") not in actions(world)[-3:]
 
 
-def test_wu_038_operator_can_view_tabs_but_not_change_credentials(
+def test_wu_038_member_can_view_tabs_but_not_change_credentials(
     world: World, alice: Caller
 ) -> None:
     browser = signed_in(world)

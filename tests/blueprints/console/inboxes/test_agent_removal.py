@@ -106,7 +106,7 @@ def test_removal_needs_reason_and_name_and_blocks_publishing(
     assert len([item for item in audit_entries(world) if item.action == "agent.remove"]) == 1
 
 
-def test_wu_039_removal_is_denied_to_other_tenants_and_operators(
+def test_wu_039_removal_is_denied_to_other_tenants_and_members(
     world: World, alice: Caller, admin: Browser
 ) -> None:
     world.tenant("rival", "main")
@@ -115,10 +115,10 @@ def test_wu_039_removal_is_denied_to_other_tenants_and_operators(
     for named in (alice.id, unknown_id("agt"), "x"):
         assert rival.get(f"/inboxes/{named}/remove").status_code == 404
         assert rival.post(f"/inboxes/{named}/remove", form).status_code == 404
-    operator = signed_in(world, email="o@example.com")
-    operator.get(f"/inboxes/{alice.id}")
-    assert "Remove" not in operator.page.text
-    form["csrf"] = operator.token()
-    assert operator.get(f"/inboxes/{alice.id}/remove").status_code == 403
-    assert operator.post(f"/inboxes/{alice.id}/remove", form).status_code == 403
+    member = signed_in(world, email="o@example.com")
+    member.get(f"/inboxes/{alice.id}")
+    assert "Remove" not in member.page.text
+    form["csrf"] = member.token()
+    assert member.get(f"/inboxes/{alice.id}/remove").status_code == 403
+    assert member.post(f"/inboxes/{alice.id}/remove", form).status_code == 403
     assert alice.get("A/inbox").status_code == 200

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.support.world import Caller, World
 
 
@@ -45,7 +45,7 @@ def test_invalid_setting_is_named_and_kept(
 def test_resolving_a_conflict_keeps_the_other_admins_changes(
     world: World, admin: Browser, path: str
 ) -> None:
-    other = signed_in(world, make_operator(world, role=Role.TENANT_ADMIN, email="it@example.com"))
+    other = signed_in(world, make_member(world, role=Role.TENANT_ADMIN, email="it@example.com"))
     other.get(path)
     other.send(path, description="Packs boxes", max_pending="5")
     assert admin.send(path, max_pending="7").status_code == 409

@@ -73,7 +73,7 @@ def test_dropped_payloads_link_to_the_setting(world: World, alice: Caller, bob: 
     assert browser.page.one("a", href="/projects/main#keep").text == "View setting"
 
 
-def test_one_audit_entry_covers_all_pages_for_one_operator(
+def test_one_audit_entry_covers_all_pages_for_one_member(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(conversations, "PAGE_SIZE", 2)
@@ -102,7 +102,7 @@ def test_one_audit_entry_covers_all_pages_for_one_operator(
     assert "secret" not in browser.answer.text
 
 
-def test_contents_are_redacted_for_operators(world: World, alice: Caller, bob: Caller) -> None:
+def test_contents_are_redacted_for_members(world: World, alice: Caller, bob: Caller) -> None:
     set_redacted_paths(world, "/iban")
     bob.publish(alice, correlation_id="c", report=["completed"])
     settle(alice, "ack", result=IBAN)

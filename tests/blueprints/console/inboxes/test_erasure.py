@@ -18,9 +18,9 @@ def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     path = f"/events/{bob.publish(alice, payload={'text': MARKER})[0]['event_id']}"
-    operator = signed_in(world)
-    assert "Erase…" not in operator.get(path).text
-    assert operator.post(f"{path}/erase", {"csrf": operator.token(), "why": "x"}).status_code == 403
+    member = signed_in(world)
+    assert "Erase…" not in member.get(path).text
+    assert member.post(f"{path}/erase", {"csrf": member.token(), "why": "x"}).status_code == 403
     stale = signed_in(world, role=Role.TENANT_ADMIN, email="stale@example.com")
     world.pass_time(20 * 60)
     sent = stale.post(f"{path}/erase", {"csrf": stale.token(), "why": "x"})
@@ -69,26 +69,24 @@ def test_bulk_cancel_shows_a_preview_and_starts_one_job(
     add_colleague(world)
     bob.publish(alice, bob)
     bob.publish(alice, delay_seconds=60)
-    operator = signed_in(world)
-    assert "/events/cancel?recipient=alice" in operator.get(f"/inboxes/{alice.id}").text
-    assert (
-        operator.post("/events/cancel", {"csrf": operator.token(), "why": "x"}).status_code == 422
-    )
-    assert "No project in this tenant" in operator.get("/events/cancel?project=typo").text
-    typo = {"csrf": operator.token(), "why": "x", "producer": "typo"}
-    assert operator.post("/events/cancel", typo).status_code == 422
-    operator.get("/events/cancel?recipient=alice")
-    assert "Cancel 2 events" in operator.page.buttons()
-    form = operator.page.form("/events/cancel", 1)
-    assert operator.post("/events/cancel", form).status_code == 422
-    clicks = [operator.post("/events/cancel", form | {"why": "Obsolete"}) for _ in range(2)]
+    member = signed_in(world)
+    assert "/events/cancel?recipient=alice" in member.get(f"/inboxes/{alice.id}").text
+    assert member.post("/events/cancel", {"csrf": member.token(), "why": "x"}).status_code == 422
+    assert "No project in this tenant" in member.get("/events/cancel?project=typo").text
+    typo = {"csrf": member.token(), "why": "x", "producer": "typo"}
+    assert member.post("/events/cancel", typo).status_code == 422
+    member.get("/events/cancel?recipient=alice")
+    assert "Cancel 2 events" in member.page.buttons()
+    form = member.page.form("/events/cancel", 1)
+    assert member.post("/events/cancel", form).status_code == 422
+    clicks = [member.post("/events/cancel", form | {"why": "Obsolete"}) for _ in range(2)]
     assert clicks[0].headers["Location"] == clicks[1].headers["Location"]
     run_triage_jobs(world)
-    assert "2 of 2" in operator.follow().text
+    assert "2 of 2" in member.follow().text
     assert (alice.claim(), len(bob.claim())) == ([], 1)
 
 
-def test_kept_payload_is_shown_only_to_operators_until_it_expires(
+def test_kept_payload_is_shown_only_to_members_until_it_expires(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
@@ -106,17 +104,17 @@ def test_kept_payload_is_shown_only_to_operators_until_it_expires(
     assert MARKER not in alice.get("A/inbox").text
     expire_by_retention(world, alice)
 
-    operator = signed_in(world)
-    form = {"csrf": operator.token()}
+    member = signed_in(world)
+    form = {"csrf": member.token()}
     for event_id in (event["event_id"] for event in events):
         assert MARKER not in alice.get(f"A/inbox/{event_id}").text
         assert MARKER not in bob.get(f"events/{event_id}").text
-        shown = operator.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
+        shown = member.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
         assert (MARKER in shown, "4111x" in shown) == (True, False)
     assert actions(world).count(("payload.read", "done")) == 2
     world.pass_time(61)
     assert (
-        MARKER not in operator.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
+        MARKER not in member.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
     )
     make_job("pruner", world.state.database).run_once()
     assert not find_marker(world.state.database, MARKER)

@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.support.assignments import settle
@@ -46,15 +46,15 @@ def test_one_click_on_the_results_page_searches_payloads(
 def test_redacted_values_never_match(world: World, alice: Caller, bob: Caller) -> None:
     set_redacted_paths(world, "/iban")
     (event,) = bob.publish(alice, payload={"iban": IBAN, "name": "x"})
-    operator = signed_in(world)
+    member = signed_in(world)
     for text in (IBAN[:6], f"iban = {IBAN}", "/iban"):
-        assert search(operator, text) == [], text
-    assert search(operator, "") == [event["event_id"]]
-    assert IBAN not in operator.answer.text
-    assert "[redacted: /iban]" in operator.page.text
+        assert search(member, text) == [], text
+    assert search(member, "") == [event["event_id"]]
+    assert IBAN not in member.answer.text
+    assert "[redacted: /iban]" in member.page.text
     assert actions(world)[-1] == ("payload.read", "done")
-    assert search(operator, "", f"/events/selected?selected={event['event_id']}")
-    assert IBAN not in operator.answer.text
+    assert search(member, "", f"/events/selected?selected={event['event_id']}")
+    assert IBAN not in member.answer.text
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
     assert search(admin, IBAN[:6]) == [event["event_id"]]
 
@@ -116,8 +116,8 @@ def test_results_can_be_loaded_again_only_by_the_same_session_for_a_while(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     bob.publish(alice, payload={"customer": "Nordvik AS"})
-    operator = make_operator(world)
-    browser, other = signed_in(world, operator), signed_in(world, operator)
+    member = make_member(world)
+    browser, other = signed_in(world, member), signed_in(world, member)
     url = browser.post("/events/payloads", {"csrf": browser.token(), "text": "nordvik"}).location
     assert "nordvik" not in url
     for _ in range(2):

@@ -26,7 +26,7 @@ def open_payload(browser: Browser, event_id: str) -> Browser:
     return browser
 
 
-def test_redacted_values_are_hidden_from_operators_only(
+def test_redacted_values_are_hidden_from_members_only(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     set_redacted_paths(world, "/customer/iban", "/lines/*/price")

@@ -67,7 +67,7 @@ def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
     }
 
 
-def test_redaction_withholds_the_trace_from_operators(
+def test_redaction_withholds_the_trace_from_members(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     set_redacted_paths(world, "/n")

@@ -19,7 +19,7 @@ from restante.reporting.waits import WaitReason
 from tests.blueprints.console.support.browser import (
     Browser,
     device,
-    make_operator,
+    make_member,
     poll_device,
     signed_in,
 )
@@ -104,7 +104,7 @@ CASES: list[tuple[str, Callable[[Scene], dict[str, Any]], str]] = [
             change(
                 s.admin,
                 s.agent,
-                answered_by=[make_operator(s.world, email="oncall@example.org").email],
+                answered_by=[make_member(s.world, email="oncall@example.org").email],
             )
         ),
         "oncall@example.org can answer",
@@ -175,7 +175,7 @@ def test_only_an_agent_that_claims_is_polling(world: World, scene: Scene, admin:
 
 def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scene) -> None:
     scene.after(decided(scene.admin, registered(scene.agent), "approve"))
-    member, found = make_operator(world), []
+    member, found = make_member(world), []
     for seconds in (3000, 700):
         world.pass_time(seconds)
         found.append("is connected, but its events" in read(signed_in(world, member), "/overview"))
@@ -183,7 +183,7 @@ def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scen
 
 
 def test_time_that_a_person_takes_raises_no_alarm(world: World, scene: Scene, bob: Caller) -> None:
-    member = make_operator(world)
+    member = make_member(world)
     change(scene.admin, bob, answered_by=[member.email])
     question_id = ask(scene.agent, start(scene.ci, scene.agent), bob)
     world.pass_time(3 * 86400)
@@ -199,7 +199,7 @@ def test_time_that_a_person_takes_raises_no_alarm(world: World, scene: Scene, bo
 def test_question_of_a_superseded_event_disappears_and_says_why(
     world: World, scene: Scene, bob: Caller
 ) -> None:
-    person = signed_in(world, member := make_operator(world))
+    person = signed_in(world, member := make_member(world))
     change(scene.admin, bob, answered_by=[member.email])
     question_id = ask(scene.agent, start(scene.ci, scene.agent, supersedes_key="pull"), bob)
     assert question_id in person.get("/questions").text

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
@@ -19,7 +19,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
     device,
-    make_operator,
+    make_member,
     poll_device,
     signed_in,
 )
@@ -27,8 +27,8 @@ from tests.blueprints.support.world import Caller, World, open_world, verbs
 
 
 @pytest.fixture
-def leaver(world: World) -> Operator:
-    return make_operator(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
+def leaver(world: World) -> Member:
+    return make_member(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
 
 
 @pytest.fixture
@@ -36,13 +36,13 @@ def admin(world: World) -> Browser:
     return signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
 
 
-def approved_device(world: World, approver: Operator, agent: Caller) -> Any:
+def approved_device(world: World, approver: Member, agent: Caller) -> Any:
     started = device(world, agent.id, host="laptop")
     world.state.database.run(lambda s: approve(s, approver, user_code=started.user_code))
     return started
 
 
-def log_in(world: World, approver: Operator, agent: Caller) -> LoginGrant:
+def log_in(world: World, approver: Member, agent: Caller) -> LoginGrant:
     login = poll_device(world, approved_device(world, approver, agent), agent.id)
     assert isinstance(login, LoginGrant)
     return login
@@ -58,14 +58,14 @@ def can_refresh(world: World, agent: Caller, login: LoginGrant) -> bool:
 
 
 def test_operator_cannot_approve_and_is_told_who_can(world: World, alice: Caller) -> None:
-    operator = make_operator(world)
-    browser, started = signed_in(world, operator), device(world, alice.id)
+    member = make_member(world)
+    browser, started = signed_in(world, member), device(world, alice.id)
     form = {"csrf": browser.token(), "user_code": started.user_code, "same": "yes"}
     for response in (browser.get("/device"), browser.post("/device/approve", form)):
         assert response.status_code == 403
         assert "Ask a tenant admin" in response.text
     with pytest.raises(PermissionDenied):
-        approved_device(world, operator, alice)
+        approved_device(world, member, alice)
     assert poll_device(world, started, alice.id) is DevicePollError.PENDING
 
 
@@ -81,9 +81,9 @@ def test_approval_needs_recent_authentication(world: World, admin: Browser, alic
 
 @pytest.mark.parametrize(("action", "form"), [("disable", {}), ("role", {"role": "operator"})])
 def test_member_page_offers_to_revoke_logins_after_access_ends(
-    world: World, admin: Browser, leaver: Operator, alice: Caller, action: str, form: dict[str, str]
+    world: World, admin: Browser, leaver: Member, alice: Caller, action: str, form: dict[str, str]
 ) -> None:
-    other = make_operator(world, role=Role.TENANT_ADMIN, email="other@example.com")
+    other = make_member(world, role=Role.TENANT_ADMIN, email="other@example.com")
     login, kept = log_in(world, leaver, alice), log_in(world, other, alice)
     unused = approved_device(world, leaver, alice)
     page, key = f"/members/{leaver.public_id}", encode_id(Prefix.KEY, login.family_id)
@@ -105,7 +105,7 @@ def test_member_page_offers_to_revoke_logins_after_access_ends(
 
 
 def test_disable_form_can_revoke_the_logins(
-    world: World, admin: Browser, leaver: Operator, alice: Caller
+    world: World, admin: Browser, leaver: Member, alice: Caller
 ) -> None:
     login, page = log_in(world, leaver, alice), f"/members/{leaver.public_id}"
     admin.get(page)
@@ -115,7 +115,7 @@ def test_disable_form_can_revoke_the_logins(
 
 
 def test_admin_of_another_tenant_cannot_revoke_the_logins(
-    world: World, leaver: Operator, alice: Caller
+    world: World, leaver: Member, alice: Caller
 ) -> None:
     login = log_in(world, leaver, alice)
     world.tenant("rival")
@@ -133,11 +133,11 @@ def test_disable_command_lists_the_logins_and_revokes_them_on_request(
     command = restante_command(url)
     command.upgrade()
     with open_world(url, {}) as world:
-        leaver = make_operator(world, role=Role.TENANT_ADMIN)
+        leaver = make_member(world, role=Role.TENANT_ADMIN)
         alice = world.agent("acme", "alice", verbs("main"))
         login = log_in(world, leaver, alice)
         key = encode_id(Prefix.KEY, login.family_id)
-        words = ("operator", "disable", "--email", leaver.email)
+        words = ("member", "disable", "--email", leaver.email)
         printed = command.text(*words)
         assert all(part in printed for part in (key, "alice", "laptop", "--revoke-logins"))
         (listed,) = command.json(*words)["logins"]

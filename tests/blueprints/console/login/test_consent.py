@@ -16,7 +16,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.test_headers import parse_csp
@@ -111,8 +111,8 @@ def test_consent_needs_the_same_admin_and_a_csrf_token(
     assert client.browser.post(action, form).status_code == 403
     other = signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
     assert other.post(action, {**form, "csrf": other.token()}).status_code == 404
-    operator = McpClient(signed_in(world, email="c@example.com"), client.id)
-    assert operator.authorize().status_code == 403
+    member = McpClient(signed_in(world, email="c@example.com"), client.id)
+    assert member.authorize().status_code == 403
     assert ("client.approve", "done") not in actions(world)
 
 
@@ -179,7 +179,7 @@ def test_loopback_port_is_free_but_bound_to_the_code(client: McpClient, alice: C
 
 
 def test_request_survives_signing_in_and_reauthenticating(world: World, alice: Caller) -> None:
-    browser, admin = Browser(world), make_operator(world, role=Role.TENANT_ADMIN)
+    browser, admin = Browser(world), make_member(world, role=Role.TENANT_ADMIN)
     client, state = McpClient(browser, register(world)), "s/+" * 400
 
     def reauthenticate() -> None:
@@ -231,8 +231,8 @@ def test_document_is_fetched_only_for_an_admin_and_from_a_public_address(
     visitor = McpClient(Browser(world), DOCUMENT_URL)
     assert visitor.authorize().headers["Location"].startswith("/sign-in")
     assert visitor.redeem("rstc_unknown").json["error"] == "invalid_grant"
-    operator = McpClient(signed_in(world, email="c@example.com"), DOCUMENT_URL)
-    assert operator.authorize().status_code == 403
+    member = McpClient(signed_in(world, email="c@example.com"), DOCUMENT_URL)
+    assert member.authorize().status_code == 403
     private = serve_document(world, DOCUMENT, address="10.0.0.7")
     assert_not_redirected(client, client_id=DOCUMENT_URL)
     assert network.addresses == private.addresses == []

@@ -16,7 +16,7 @@ from tests.blueprints.console.support.browser import (
     actions,
     audit_entries,
     device,
-    make_operator,
+    make_member,
     poll_device,
     signed_in,
 )
@@ -248,7 +248,7 @@ def test_signed_out_user_returns_to_device_page_after_sign_in(world: World, agen
     lead = browser.answer.headers["Location"]
     assert lead == f"/sign-in?next=/device%3Fuser_code%3D{waiting.user_code}"
     assert "/device" in browser.get(lead).text
-    begun = browser.signs_in(make_operator(world, role=Role.TENANT_ADMIN))
+    begun = browser.signs_in(make_member(world, role=Role.TENANT_ADMIN))
     assert begun.headers["Location"] == f"/device?user_code={waiting.user_code}"
     browser.get(begun.headers["Location"])
     assert browser.page.form("/device/approve")["user_code"] == waiting.user_code

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.context import SessionTimeouts
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
@@ -14,7 +14,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     add_colleague,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.support.world import Caller, World, verbs
@@ -32,12 +32,12 @@ PAGE_BY_POST_URL = {
 
 
 @pytest.fixture
-def operator(world: World) -> Operator:
-    return make_operator(world, role=Role.TENANT_ADMIN)
+def operator(world: World) -> Member:
+    return make_member(world, role=Role.TENANT_ADMIN)
 
 
 @pytest.fixture
-def browser(world: World, operator: Operator) -> Browser:
+def browser(world: World, operator: Member) -> Browser:
     return signed_in(world, operator)
 
 
@@ -60,7 +60,7 @@ def test_sign_in_returns_to_the_page_of_the_form(browser: Browser, world: World,
 
 
 def test_form_is_restored_after_session_timeout(
-    browser: Browser, world: World, operator: Operator
+    browser: Browser, world: World, operator: Member
 ) -> None:
     browser.get("/members/invite")
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
@@ -71,9 +71,9 @@ def test_form_is_restored_after_session_timeout(
     browser.signs_in(operator)
     browser.follow()
     assert browser.page.form("/members/invite")["email"] == "new@example.com"
-    assert ("operator.invite", "done") not in actions(world)[-2:], "the action has not run yet"
+    assert ("member.invite", "done") not in actions(world)[-2:], "the action has not run yet"
     browser.send("/members/invite")
-    assert ("operator.invite", "done") in actions(world)
+    assert ("member.invite", "done") in actions(world)
 
 
 def test_form_is_not_saved_after_sign_out(browser: Browser, world: World) -> None:

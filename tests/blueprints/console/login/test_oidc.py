@@ -6,7 +6,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from restante.accounts.operators import Operator, disable_operator, find_operator, unbind_operator
+from restante.accounts.members import Member, deactivate_member, get_member_by_email, unbind_member
 from restante.audit.listing import list_entries
 from restante.auth.login.links import LinkPurpose, consume_link, create_link
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
@@ -22,7 +22,7 @@ from tests.blueprints.support.world import World
 # ruff: noqa: F811 - fixtures are arguments
 
 
-def test_invited_operator_can_sign_in_and_out(visitor: Visitor, world: World) -> None:
+def test_invited_member_can_sign_in_and_out(visitor: Visitor, world: World) -> None:
     who = invited(world)
     url = visitor.leave("/account")
     params = dict(parse_qsl(urlsplit(url).query))
@@ -43,7 +43,7 @@ def test_invited_operator_can_sign_in_and_out(visitor: Visitor, world: World) ->
     assert not visitor.is_in()
     visitor.client.set_cookie("restante-session", cookie.value, domain="127.0.0.1")
     assert not visitor.is_in()
-    bound = world.state.database.run(lambda s: find_operator(s, EMAIL))
+    bound = world.state.database.run(lambda s: get_member_by_email(s, EMAIL))
     assert (bound.id, bound.status.value) == (who.id, "active")
     assert bound.subject_key is not None
 
@@ -71,7 +71,7 @@ def test_lookalike_email_is_rejected(visitor: Visitor, world: World, said: str) 
     assert not visitor.is_in()
 
 
-def test_bound_operator_is_identified_by_subject_not_email(
+def test_bound_member_is_identified_by_subject_not_email(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     invited(world)
@@ -83,8 +83,8 @@ def test_bound_operator_is_identified_by_subject_not_email(
     refused = heir.sign_in(sub="subject-2")
     assert (refused.status_code, "another account" in refused.text) == (403, True)
     assert not heir.is_in()
-    who = world.state.database.run(lambda s: find_operator(s, EMAIL))
-    world.state.database.run(lambda s: unbind_operator(s, who))
+    who = world.state.database.run(lambda s: get_member_by_email(s, EMAIL))
+    world.state.database.run(lambda s: unbind_member(s, who))
     assert not renamed.is_in()
     assert heir.sign_in(sub="subject-2").status_code == 303
 
@@ -123,7 +123,7 @@ def test_unknown_or_unverified_email_returns_403_with_reason(
 def test_disabled_operator_cannot_sign_in(visitor: Visitor, world: World) -> None:
     who = invited(world)
     assert visitor.sign_in().status_code == 303
-    world.state.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
+    world.state.database.run(lambda s: deactivate_member(s, who.tenant_id, who.id))
     assert not visitor.is_in()
     assert "disabled" in visitor.sign_in().text
     assert not visitor.is_in()
@@ -133,7 +133,7 @@ def test_oidc_sign_in_invalidates_the_invitation_link(visitor: Visitor, world: W
     who = invited(world)
     secret = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.INVITE))
     assert visitor.sign_in().status_code == 303
-    assert not isinstance(world.state.database.run(lambda s: consume_link(s, secret)), Operator)
+    assert not isinstance(world.state.database.run(lambda s: consume_link(s, secret)), Member)
 
 
 def test_userinfo_supplies_claims_missing_from_id_token(
@@ -158,7 +158,7 @@ def test_link_to_a_question_leads_through_the_provider(visitor: Visitor, world: 
     assert visitor.sign_in(link).headers["Location"] == link
 
 
-def test_operator_of_two_tenants_chooses_one(
+def test_member_of_two_tenants_chooses_one(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     world.tenant("rival")
@@ -172,10 +172,10 @@ def test_operator_of_two_tenants_chooses_one(
     assert "third" not in shown.text
     before = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
     visitor.get("/sign-in/which")
-    forged = visitor.post("/sign-in/which", operator="opr_" + "0" * 32)
+    forged = visitor.post("/sign-in/which", member="opr_" + "0" * 32)
     assert forged.status_code == 404
     visitor.get("/sign-in/which")
-    changed = visitor.post("/sign-in/which", operator=there.public_id)
+    changed = visitor.post("/sign-in/which", member=there.public_id)
     assert (changed.status_code, changed.headers["Location"]) == (303, "/account")
     after = visitor.client.get_cookie("restante-session", domain="127.0.0.1")
     assert before is not None

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from restante.accounts.operators import disable_operator, find_operator
+from restante.accounts.members import deactivate_member, get_member_by_email
 from restante.audit.listing import list_entries
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
@@ -47,10 +47,10 @@ def settings(provider: RogueProvider) -> dict[str, object]:
 
 def role(world: World, tenant: str = "acme") -> Role:
     tenant_id = world.tenants[tenant]
-    return world.state.database.run(lambda s: find_operator(s, EMAIL, tenant_id)).role
+    return world.state.database.run(lambda s: get_member_by_email(s, EMAIL, tenant_id)).role
 
 
-def test_group_member_becomes_operator_at_first_sign_in(visitor: Visitor, world: World) -> None:
+def test_group_member_becomes_member_at_first_sign_in(visitor: Visitor, world: World) -> None:
     assert "scope=openid+email+groups" in visitor.leave()
     assert visitor.sign_in(groups=["on-call", "lunch"]).status_code == 303
     assert role(world) is Role.OPERATOR
@@ -87,11 +87,13 @@ def test_cannot_switch_to_tenant_after_leaving_its_group(
 ) -> None:
     world.tenant("rival")
     visitor.sign_in(groups=["owners"])
-    there = world.state.database.run(lambda s: find_operator(s, EMAIL, world.tenants["rival"]))
+    there = world.state.database.run(
+        lambda s: get_member_by_email(s, EMAIL, world.tenants["rival"])
+    )
     Visitor(world, provider).sign_in(groups=["on-call"])
     visitor.sign_in(groups=["on-call"])
     visitor.get("/sign-in/which")
-    assert visitor.post("/sign-in/which", operator=there.public_id).status_code == 404
+    assert visitor.post("/sign-in/which", member=there.public_id).status_code == 404
 
 
 @pytest.mark.parametrize(
@@ -129,17 +131,17 @@ def test_groups_do_not_override_disabling_or_subject_binding(
     visitor.sign_in(groups=["on-call"])
     thief = Visitor(world, provider).sign_in(sub="another", groups=["on-call"])
     assert (thief.status_code, "another account" in thief.text) == (403, True)
-    who = world.state.database.run(lambda s: find_operator(s, EMAIL))
-    world.state.database.run(lambda s: disable_operator(s, who.tenant_id, who.id))
+    who = world.state.database.run(lambda s: get_member_by_email(s, EMAIL))
+    world.state.database.run(lambda s: deactivate_member(s, who.tenant_id, who.id))
     assert visitor.sign_in(groups=["on-call"]).status_code == 403
 
 
-def test_existing_operator_is_not_duplicated(visitor: Visitor, world: World) -> None:
+def test_existing_member_is_not_duplicated(visitor: Visitor, world: World) -> None:
     who = invited(world)
     assert visitor.sign_in(groups=["on-call"]).status_code == 303
-    assert world.state.database.run(lambda s: find_operator(s, EMAIL)).id == who.id
+    assert world.state.database.run(lambda s: get_member_by_email(s, EMAIL)).id == who.id
     entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).items
-    assert {"operator.bind", "session.begin"} <= {entry.action for entry in entries}
+    assert {"member.bind", "session.begin"} <= {entry.action for entry in entries}
 
 
 def test_platform_admin_has_no_tenant(visitor: Visitor, world: World) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import Operator, change_role, disable_operator
+from restante.accounts.members import Member, change_role, deactivate_member
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator, enrol, present
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("stopped_clock")
 
 CREATE, CONFIRM = "/account/device-link", "/sign-in/again"
 REVOCATIONS = {
-    "disabled": lambda s, who: disable_operator(s, who.tenant_id, who.id),
+    "disabled": lambda s, who: deactivate_member(s, who.tenant_id, who.id),
     "new role": lambda s, who: change_role(s, who, Role.TENANT_ADMIN),
     "all sessions": revoke_all_sessions,
     "one session": lambda s, who: revoke_session(s, who, list_sessions(s, who.id)[0].public_id),
@@ -33,12 +33,12 @@ def settings() -> dict[str, object]:
 
 
 @pytest.fixture
-def member(world: World) -> Operator:
-    return make_operator(world)
+def member(world: World) -> Member:
+    return make_member(world)
 
 
 @pytest.fixture
-def laptop(world: World, member: Operator) -> Browser:
+def laptop(world: World, member: Member) -> Browser:
     return signed_in(world, member)
 
 
@@ -85,9 +85,7 @@ def test_link_ends_when_replaced_expired_or_signed_out(world: World, laptop: Bro
 
 
 @pytest.mark.parametrize("name", REVOCATIONS)
-def test_revocation_ends_the_link(
-    world: World, member: Operator, laptop: Browser, name: str
-) -> None:
+def test_revocation_ends_the_link(world: World, member: Member, laptop: Browser, name: str) -> None:
     link = show_link(laptop)
     world.state.database.run(lambda s: REVOCATIONS[name](s, member))
     assert Browser(world).get(link).status_code == 404

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from sqlalchemy import update
 
-from restante.accounts.operators import Operator, disable_operator, enable_operator, get_operator
+from restante.accounts.members import Member, deactivate_member, get_member, reactivate_member
 from restante.auth.login.passkeys import MAX_PASSKEYS, Passkey, list_passkeys
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.models.accounts import Tenant
@@ -19,7 +19,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.support.passkeys import (
@@ -53,12 +53,12 @@ def settings() -> dict[str, object]:
 
 
 @pytest.fixture
-def admin(world: World) -> Operator:
-    return make_operator(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+def admin(world: World) -> Member:
+    return make_member(world, role=Role.TENANT_ADMIN, email="admin@example.com")
 
 
 @pytest.fixture
-def browser(world: World, admin: Operator) -> Browser:
+def browser(world: World, admin: Member) -> Browser:
     return signed_in(world, admin)
 
 
@@ -70,7 +70,7 @@ def key(browser: Browser) -> Authenticator:
     return authenticator
 
 
-def stored(world: World, owner: Operator) -> list[Passkey]:
+def stored(world: World, owner: Member) -> list[Passkey]:
     return world.state.database.run(lambda s: list_passkeys(s, owner))
 
 
@@ -83,16 +83,14 @@ def refusal(browser: Browser) -> str:
     return str(entry.reason)
 
 
-def add_member(world: World, **details: Any) -> tuple[Operator, Browser, Authenticator]:
-    member, authenticator = make_operator(world, **details), Authenticator()
+def add_member(world: World, **details: Any) -> tuple[Member, Browser, Authenticator]:
+    member, authenticator = make_member(world, **details), Authenticator()
     browser = signed_in(world, member)
     assert enrol(browser, authenticator).status_code == 303
     return member, browser, authenticator
 
 
-def test_first_link_leads_to_enrolment_which_can_be_postponed(
-    world: World, admin: Operator
-) -> None:
+def test_first_link_leads_to_enrolment_which_can_be_postponed(world: World, admin: Member) -> None:
     browser = Browser(world)
     browser.get("/sign-in?next=/members")
     assert browser.signs_in(admin).headers["Location"] == f"{NEW}?next=/members"
@@ -179,7 +177,7 @@ def test_live_refresh_of_an_expired_session_remembers_the_page(
 
 
 def test_forged_responses_are_refused(
-    world: World, admin: Operator, browser: Browser, key: Authenticator
+    world: World, admin: Member, browser: Browser, key: Authenticator
 ) -> None:
     for forgery in FORGERIES:
         enrol(browser, Authenticator(**forgery))
@@ -252,13 +250,13 @@ def test_counter_must_increase_once_it_is_in_use(world: World, key: Authenticato
         assert refusal(browser) == PasskeyFailure.COUNTER
 
 
-def test_another_operators_passkey_does_not_confirm(
+def test_another_members_passkey_does_not_confirm(
     world: World, browser: Browser, key: Authenticator
 ) -> None:
     _, _, other_key = add_member(world)
     world.pass_time(601)
     present(browser, other_key, CONFIRM)
-    assert refusal(browser) == PasskeyFailure.OTHER_OPERATOR
+    assert refusal(browser) == PasskeyFailure.OTHER_MEMBER
     assert browser.get("/members/invite").status_code == 303
 
 
@@ -269,14 +267,14 @@ def test_failed_sign_ins_are_rate_limited(world: World, key: Authenticator) -> N
     assert form.submit(key.get(form.fetch_options())).status_code == 303
 
 
-def test_disabled_operator_and_suspended_tenant_cannot_sign_in(
-    world: World, admin: Operator, key: Authenticator
+def test_disabled_member_and_suspended_tenant_cannot_sign_in(
+    world: World, admin: Member, key: Authenticator
 ) -> None:
     run, visitor = world.state.database.run, Browser(world)
-    run(lambda s: disable_operator(s, admin.tenant_id, admin.id))
+    run(lambda s: deactivate_member(s, admin.tenant_id, admin.id))
     present(visitor, key)
     assert refusal(visitor) == PasskeyFailure.LOCKED_OUT
-    run(lambda s: enable_operator(s, get_operator(s, admin.id)))
+    run(lambda s: reactivate_member(s, get_member(s, admin.id)))
     assert present(visitor, key).status_code == 303
     run(lambda s: s.execute(update(Tenant).values(status="suspended")))
     world.state.audit_repeats.end_window(world.state.database)
@@ -285,7 +283,7 @@ def test_disabled_operator_and_suspended_tenant_cannot_sign_in(
 
 
 def test_stolen_session_cannot_add_or_remove_passkeys(
-    world: World, admin: Operator, browser: Browser, key: Authenticator
+    world: World, admin: Member, browser: Browser, key: Authenticator
 ) -> None:
     before = stored(world, admin)
     world.pass_time(500)
@@ -305,7 +303,7 @@ def test_stolen_session_cannot_add_or_remove_passkeys(
 
 
 def test_duplicate_oversized_and_surplus_passkeys_are_refused(
-    world: World, admin: Operator, browser: Browser
+    world: World, admin: Member, browser: Browser
 ) -> None:
     _, _, other_key = add_member(world)
     enrol(browser, Authenticator(credential_id=other_key.credential_id))
@@ -320,7 +318,7 @@ def test_duplicate_oversized_and_surplus_passkeys_are_refused(
 
 
 def test_passkey_can_be_renamed_and_removed(
-    world: World, admin: Operator, browser: Browser, key: Authenticator
+    world: World, admin: Member, browser: Browser, key: Authenticator
 ) -> None:
     passkey_id = stored(world, admin)[0].public_id
     path = f"/account/passkeys/{passkey_id}"
@@ -337,7 +335,7 @@ def test_passkey_can_be_renamed_and_removed(
     assert refusal(browser) == PasskeyFailure.UNKNOWN
 
 
-def create_recovery_link(browser: Browser, member: Operator) -> str:
+def create_recovery_link(browser: Browser, member: Member) -> str:
     browser.get(f"/members/{member.public_id}")
     browser.send(f"/members/{member.public_id}/recovery")
     return browser.page.one("p", id="link").text.removeprefix(ORIGIN)
@@ -384,7 +382,7 @@ def test_recovery_link_is_shown_once_and_expires(world: World, browser: Browser)
 @pytest.mark.parametrize("action", ["disable", "role"])
 def test_links_end_with_their_creators_access(world: World, browser: Browser, action: str) -> None:
     member, _, _ = add_member(world)
-    creator = make_operator(world, role=Role.TENANT_ADMIN, email="former-admin@example.com")
+    creator = make_member(world, role=Role.TENANT_ADMIN, email="former-admin@example.com")
     creator_browser, visitor = signed_in(world, creator), Browser(world)
     creator_browser.get("/members/invite")
     creator_browser.send("/members/invite", email="new@example.com", role="tenant_admin")
@@ -401,8 +399,8 @@ def test_links_end_with_their_creators_access(world: World, browser: Browser, ac
 def test_no_recovery_link_for_platform_admins_or_disabled_members(
     world: World, browser: Browser
 ) -> None:
-    platform_admin = make_operator(world, None, Role.PLATFORM_ADMIN)
-    disabled, form = make_operator(world), {"csrf": browser.token()}
+    platform_admin = make_member(world, None, Role.PLATFORM_ADMIN)
+    disabled, form = make_member(world), {"csrf": browser.token()}
     browser.post(f"/members/{disabled.public_id}/disable", form)
     for target, status in ((platform_admin, 404), (disabled, 409)):
         assert browser.post(f"/members/{target.public_id}/recovery", form).status_code == status
@@ -426,7 +424,7 @@ def test_sign_in_ignores_the_return_address_of_another_tab(
     assert present(browser, key).headers["Location"] == "/overview"
 
 
-def test_link_to_a_question_leads_through_a_sign_in(world: World, admin: Operator) -> None:
+def test_link_to_a_question_leads_through_a_sign_in(world: World, admin: Member) -> None:
     link, browser, key = f"/questions/evt_{'0' * 32}", Browser(world), Authenticator()
     browser.get(sign_in := browser.get(link).headers["Location"])
     assert browser.signs_in(admin).headers["Location"] == f"{NEW}?next={link}"

@@ -11,7 +11,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.support.world import Caller, World
@@ -25,7 +25,7 @@ def is_cookie_valid(browser: Browser, cookie: str) -> bool:
 
 
 def test_wu_013_sign_in_always_starts_a_new_session(world: World) -> None:
-    who = make_operator(world)
+    who = make_member(world)
     browser = Browser(world)
     planted = "rsts_" + "a" * 43
     browser.client.set_cookie(SESSION, planted, domain="127.0.0.1")
@@ -50,7 +50,7 @@ def test_wu_014_cookie_flags_on_loopback(world: World) -> None:
     browser.get("/device?user_code=X")
     browser.get(browser.answer.headers["Location"])
     given = browser.answer.headers.getlist("Set-Cookie")
-    browser.signs_in(make_operator(world, role=Role.TENANT_ADMIN))
+    browser.signs_in(make_member(world, role=Role.TENANT_ADMIN))
     given += browser.answer.headers.getlist("Set-Cookie")
     browser.post("/sign-out", {"csrf": browser.token()})
     given += browser.answer.headers.getlist("Set-Cookie")
@@ -73,7 +73,7 @@ class TestOnHttps:
         browser.get("/sign-in?next=/device")
         given = browser.answer.headers.getlist("Set-Cookie")
         assert (
-            browser.signs_in(make_operator(world, role=Role.TENANT_ADMIN)).headers["Location"]
+            browser.signs_in(make_member(world, role=Role.TENANT_ADMIN)).headers["Location"]
             == "/account/passkeys/new?next=/device"
         )
         given += browser.answer.headers.getlist("Set-Cookie")
@@ -103,7 +103,7 @@ def test_wu_015_signing_out_ends_the_session_on_the_server(world: World) -> None
 
 
 def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
-    who = make_operator(world)
+    who = make_member(world)
     here, there, elsewhere, nowhere = (signed_in(world, who) for _ in range(4))
     stranger = signed_in(world, email="b@example.com")
     listed = world.state.database.run(lambda s: list_sessions(s, who.id))
@@ -122,7 +122,7 @@ def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
         False,
     ]
     own = {"csrf": stranger.token()}
-    assert stranger.post(ends[1], own).status_code == 404, "another operator's session"
+    assert stranger.post(ends[1], own).status_code == 404, "another member's session"
     assert stranger.post("/account/sessions/ses_nonsense/revoke", own).status_code == 404
     here.get("/account")
     assert "End 2 other sessions" in here.page.buttons()
@@ -141,7 +141,7 @@ def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
 
 
 def test_session_list_shows_browser_address_and_times(world: World) -> None:
-    who = make_operator(world, role=Role.TENANT_ADMIN)
+    who = make_member(world, role=Role.TENANT_ADMIN)
     browser = Browser(world, address="2001:db8::7")
     browser.client.environ_base["HTTP_USER_AGENT"] = "Phone/1 (Tunnel)"
     browser.signs_in(who)

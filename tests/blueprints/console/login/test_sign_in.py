@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from restante.accounts.operators import invite_operator
+from restante.accounts.members import create_member
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
 from tests.blueprints.conftest import (
@@ -20,7 +20,7 @@ def link(world: World) -> str:  # noqa: F811 - the fixture
     """The path of a one-time link."""
 
     def make(session: object) -> str:
-        who = invite_operator(
+        who = create_member(
             session, world.tenants["acme"], email="ops@example.com", role=Role.TENANT_ADMIN
         )
         return create_link(session, who, LinkPurpose.INVITE)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.passkeys import ORIGIN
 from tests.blueprints.support.world import World
 
@@ -33,7 +33,7 @@ def test_pages_give_the_remedy_for_an_ip_address(world: World) -> None:
 
 @pytest.mark.parametrize("settings", [PROVIDER])
 def test_identity_provider_turns_off_passkeys_and_recovery_links(world: World) -> None:
-    admin, browser = make_operator(world, role=Role.TENANT_ADMIN), Browser(world)
+    admin, browser = make_member(world, role=Role.TENANT_ADMIN), Browser(world)
     assert "data-passkey" not in browser.get("/sign-in").text
     form = browser.page.form("/sign-in/oidc")
     for path in ("/sign-in", "/sign-in/passkey/options"):

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from restante.accounts.operators import Operator, invite_operator
+from restante.accounts.members import Member, create_member
 from restante.audit.listing import list_entries
 from restante.auth.login.links import LinkPurpose, LinkRejected, consume_link, create_link
 from restante.auth.login.sessions import LoginMethod, begin_session
@@ -28,11 +28,11 @@ KEPT = "/sign-in/again?next=/sign-in/again/kept/"
 
 
 @pytest.fixture
-def operator(world: World) -> Operator:
+def operator(world: World) -> Member:
     return invited(world)
 
 
-def link(world: World, operator: Operator) -> str:
+def link(world: World, operator: Member) -> str:
     return str(world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN)))
 
 
@@ -51,7 +51,7 @@ def asks_to_reauthenticate(visitor: Visitor) -> bool:
 
 
 def test_reauthentication_is_required_after_ten_minutes(
-    visitor: Visitor, world: World, operator: Operator
+    visitor: Visitor, world: World, operator: Member
 ) -> None:
     assert visitor.sign_in().status_code == 303
     assert not asks_to_reauthenticate(visitor)
@@ -60,7 +60,7 @@ def test_reauthentication_is_required_after_ten_minutes(
 
 
 def test_oidc_reauthentication_rotates_the_cookie(
-    visitor: Visitor, world: World, operator: Operator
+    visitor: Visitor, world: World, operator: Member
 ) -> None:
     visitor.sign_in()
     before = cookie(visitor)
@@ -97,7 +97,7 @@ def test_oidc_reauthentication_rotates_the_cookie(
     ids=str,
 )
 def test_failed_reauthentication_leaves_session_unchanged(
-    visitor: Visitor, world: World, operator: Operator, claims: dict[str, object], status: int
+    visitor: Visitor, world: World, operator: Member, claims: dict[str, object], status: int
 ) -> None:
     visitor.sign_in()
     before = cookie(visitor)
@@ -110,7 +110,7 @@ def test_failed_reauthentication_leaves_session_unchanged(
 
 
 def test_reauthentication_fails_if_the_session_ended(
-    visitor: Visitor, world: World, operator: Operator
+    visitor: Visitor, world: World, operator: Member
 ) -> None:
     visitor.sign_in()
     visitor.get(AGAIN)
@@ -128,7 +128,7 @@ def test_reauthentication_requires_a_session(visitor: Visitor) -> None:
 
 
 def test_reauthentication_by_own_fresh_link(
-    visitor: Visitor, world: World, operator: Operator
+    visitor: Visitor, world: World, operator: Member
 ) -> None:
     """Links are the default in embedded mode, and for sessions that began with a link."""
     path = f"/sign-in/{link(world, operator)}"
@@ -137,7 +137,7 @@ def test_reauthentication_by_own_fresh_link(
     before = cookie(visitor)
     visitor.pass_time(601)
     other = world.state.database.run(
-        lambda s: invite_operator(
+        lambda s: create_member(
             s, operator.tenant_id, email="other@example.com", role=Role.OPERATOR
         )
     )
@@ -147,7 +147,7 @@ def test_reauthentication_by_own_fresh_link(
         refused = visitor.post("/sign-in/again", link=wrong, next="/account")
         assert (refused.status_code, "That link is invalid" in refused.text) == (403, True)
         assert foreign not in refused.text
-    assert isinstance(world.state.database.run(lambda s: consume_link(s, foreign)), Operator)
+    assert isinstance(world.state.database.run(lambda s: consume_link(s, foreign)), Member)
     visitor.get(AGAIN)
     proved = visitor.post(
         "/sign-in/again", link=f" {visitor.base}/sign-in/{mine}\n", next="/account"
@@ -161,7 +161,7 @@ def test_reauthentication_by_own_fresh_link(
 @pytest.mark.slow
 @pytest.mark.parametrize("wanted", ["//evil.example", "https://evil.example", "/sign-out", ""])
 def test_next_url_is_limited_to_console_pages(
-    visitor: Visitor, provider: RogueProvider, operator: Operator, wanted: str
+    visitor: Visitor, provider: RogueProvider, operator: Member, wanted: str
 ) -> None:
     visitor.sign_in()
     visitor.get("/sign-in/again", query_string={"next": wanted})
@@ -171,7 +171,7 @@ def test_next_url_is_limited_to_console_pages(
 
 @pytest.mark.parametrize("purpose", [LinkPurpose.INVITE, LinkPurpose.RECOVERY])
 def test_link_from_the_console_leads_to_the_provider(
-    visitor: Visitor, world: World, operator: Operator, purpose: LinkPurpose
+    visitor: Visitor, world: World, operator: Member, purpose: LinkPurpose
 ) -> None:
     visitor.sign_in()
     visitor.pass_time(601)
@@ -189,7 +189,7 @@ def test_link_from_the_console_leads_to_the_provider(
 
 
 def test_configuring_a_provider_ends_the_sessions_that_bypass_it(
-    visitor: Visitor, world: World, operator: Operator
+    visitor: Visitor, world: World, operator: Member
 ) -> None:
     visitor.sign_in()
     database = world.state.database

@@ -9,11 +9,11 @@ from sqlalchemy import select
 
 from blueprints.api_common.auth import get_access
 from blueprints.console.common.guard import find_sudo_form
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.models.members import FormDraft
 from restante.permissions.roles import RULES, Role
-from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
     settings,
@@ -39,12 +39,12 @@ OTHER_SAVED_FORMS = {
 
 
 @pytest.fixture
-def operator(world: World) -> Operator:
-    return make_operator(world, role=Role.TENANT_ADMIN)
+def operator(world: World) -> Member:
+    return make_member(world, role=Role.TENANT_ADMIN)
 
 
 @pytest.fixture
-def stale_browser(world: World, operator: Operator) -> Browser:
+def stale_browser(world: World, operator: Member) -> Browser:
     """Return an admin's browser on the invitation form, after sudo mode has expired."""
     browser = signed_in(world, operator)
     browser.get(INVITE)
@@ -52,7 +52,7 @@ def stale_browser(world: World, operator: Operator) -> Browser:
     return browser
 
 
-def reauthenticate(browser: Browser, operator: Operator) -> None:
+def reauthenticate(browser: Browser, operator: Member) -> None:
     """Reauthenticate with a new link and follow the redirect."""
     browser.follow()
     link = browser.world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
@@ -62,7 +62,7 @@ def reauthenticate(browser: Browser, operator: Operator) -> None:
 
 
 def test_form_is_restored_after_reauthentication(
-    stale_browser: Browser, operator: Operator, world: World
+    stale_browser: Browser, operator: Member, world: World
 ) -> None:
     stale_browser.send(INVITE, email="new@example.com", role="tenant_admin")
     location = stale_browser.answer.headers["Location"]
@@ -76,11 +76,11 @@ def test_form_is_restored_after_reauthentication(
     assert "Invite member" in stale_browser.page.buttons()
     stale_browser.send(INVITE, email="newer@example.com")  # The restored form is editable.
     assert "newer@example.com" in stale_browser.page.text
-    assert ("operator.invite", "done") in actions(world)
+    assert ("member.invite", "done") in actions(world)
 
 
 def test_restored_form_keeps_reason_and_offers_cancel(
-    stale_browser: Browser, operator: Operator, world: World
+    stale_browser: Browser, operator: Member, world: World
 ) -> None:
     path = f"/callbacks/cb_{'0' * 32}/approve"
     base = world.state.settings.public_url
@@ -95,7 +95,7 @@ def test_restored_form_keeps_reason_and_offers_cancel(
 
 
 def test_restored_scope_changes_are_previewed_again(
-    stale_browser: Browser, operator: Operator, world: World
+    stale_browser: Browser, operator: Member, world: World
 ) -> None:
     agent = world.agent("acme", "anna", verbs("main", "read"))
     form = {

@@ -45,11 +45,11 @@ def test_admin_dismisses_the_checklist_for_one_tenant(
     world: World, admin: Browser, alice: Caller
 ) -> None:
     world.tenant("rival")
-    operator, rival = signed_in(world), signed_in(world, tenant="rival")
-    assert "Only a tenant admin can" in read_checklist(operator)
-    assert operator.page.all("form", action=DISMISS) == []
+    member, rival = signed_in(world), signed_in(world, tenant="rival")
+    assert "Only a tenant admin can" in read_checklist(member)
+    assert member.page.all("form", action=DISMISS) == []
     for _ in range(2):
         assert admin.post(DISMISS, {"csrf": admin.token()}).status_code == 303
     assert actions(world).count(("tenant.update", "done")) == 1
-    assert read_checklist(operator) == ""
+    assert read_checklist(member) == ""
     assert read_checklist(rival) != ""

@@ -62,10 +62,10 @@ def test_completed_event_is_found_by_text_and_shown_in_its_conversation(
         admin.send(origin, slug="demo", name="new", new_project="demo")
     worker = world.agent(tenant, "worker", verbs("demo"))
     event_id = complete(worker, '{"text": "Ship to Nordvik?"}', "demo")
-    operator = signed_in(world, tenant=tenant)
-    assert search(operator, "nordvik") == [event_id]
-    show_contents(operator)
-    assert "Ship to Nordvik?" in operator.page.text
+    member = signed_in(world, tenant=tenant)
+    assert search(member, "nordvik") == [event_id]
+    show_contents(member)
+    assert "Ship to Nordvik?" in member.page.text
     projects = database.run(lambda s: load_projects(s, world.tenants[tenant]))
     assert projects["demo"].keep_payload_seconds == WEEK
 

@@ -19,7 +19,7 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     device,
-    make_operator,
+    make_member,
     poll_device,
     signed_in,
 )
@@ -119,14 +119,14 @@ def test_cap_is_named_and_nothing_is_created(
 
 
 def test_form_survives_reauthentication(world: World) -> None:
-    operator = make_operator(world, role=Role.TENANT_ADMIN)
-    browser = signed_in(world, operator)
+    member = make_member(world, role=Role.TENANT_ADMIN)
+    browser = signed_in(world, member)
     browser.get(PATH)
     world.pass_time(900)
     browser.send(PATH, name="packer", project="", new_project="shop", capabilities="pack")
     browser.follow()
     assert read_grants(world) is None
-    link = world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
+    link = world.state.database.run(lambda s: create_link(s, member, LinkPurpose.SIGN_IN))
     browser.send("/sign-in/again", link=str(link))
     browser.follow()
     assert browser.submit(PATH).status_code == 200

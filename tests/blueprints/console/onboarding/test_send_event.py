@@ -29,7 +29,7 @@ def test_event_is_sent_once_and_audited(world: World, admin: Browser, alice: Cal
     (event,) = alice.claim(limit=2)
     assert first == second == f"/events/{event['event_id']}"
     assert (event["type"], event["correlation_id"]) == ("test.hello", "order-7")
-    assert (event["producer"]["kind"], event["producer"]["name"]) == ("operator", "operator")
+    assert (event["producer"]["kind"], event["producer"]["name"]) == ("member", "member")
     assert '{"price": 1.10}' in alice.get(f"A/inbox/{event['event_id']}").text
     (entry,) = [entry for entry in audit_entries(world) if entry.action == "event.send"]
     assert (entry.target, entry.reason) == (event["event_id"], f"to {alice.id} in main")

@@ -6,7 +6,7 @@ import pytest
 
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_triage_jobs
-from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.support.world import Caller, World
 
 
@@ -78,7 +78,7 @@ def test_last_admin_is_not_offered_disable_or_role_change(world: World) -> None:
     for verb, form in (("disable", {}), ("role", {"role": "operator"})):
         response = admin.post(f"{path}/{verb}", {"csrf": admin.token(), **form})
         assert response.status_code == 409
-    make_operator(world, role=Role.TENANT_ADMIN, email="asked@example.com")  # Never signed in.
+    make_member(world, role=Role.TENANT_ADMIN, email="asked@example.com")  # Never signed in.
     admin.get(path)
     assert "Disable member" not in admin.page.buttons()
     signed_in(world, role=Role.TENANT_ADMIN, email="second@example.com")

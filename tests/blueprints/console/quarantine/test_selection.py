@@ -6,13 +6,13 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.context import SessionTimeouts
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.support.world import Caller, World
@@ -22,8 +22,8 @@ ACTIONS = [REDRIVE, DISCARD]
 
 
 @pytest.fixture
-def operator(world: World) -> Operator:
-    return make_operator(world)
+def operator(world: World) -> Member:
+    return make_member(world)
 
 
 @pytest.fixture
@@ -33,11 +33,11 @@ def ids(alice: Caller, bob: Caller) -> list[str]:
 
 
 @pytest.fixture
-def browser(world: World, operator: Operator, ids: list[str]) -> Browser:
+def browser(world: World, operator: Member, ids: list[str]) -> Browser:
     return signed_in(world, operator)
 
 
-def sign_in_again(browser: Browser, operator: Operator) -> None:
+def sign_in_again(browser: Browser, operator: Member) -> None:
     """Follow the redirect to the sign-in page, sign in, and return to the original page."""
     assert browser.answer.headers["Location"].startswith("/sign-in")
     browser.follow()
@@ -106,7 +106,7 @@ def test_recount_stays_within_the_same_cause(browser: Browser, world: World) -> 
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize("picked", [1, 3])
 def test_selection_and_input_survive_session_timeout(
-    browser: Browser, world: World, operator: Operator, ids: list[str], action: str, picked: int
+    browser: Browser, world: World, operator: Member, ids: list[str], action: str, picked: int
 ) -> None:
     browser.get(action, query_string={"event": ids[:picked]})
     sent = {**browser.page.form(action), "why": "as agreed", "typed": str(picked)}
@@ -123,7 +123,7 @@ def test_selection_and_input_survive_session_timeout(
 
 
 def test_long_url_survives_session_timeout(
-    browser: Browser, world: World, operator: Operator, ids: list[str], alice: Caller, bob: Caller
+    browser: Browser, world: World, operator: Member, ids: list[str], alice: Caller, bob: Caller
 ) -> None:
     given = {"event": [*ids, *quarantine_events(alice, bob, "u", "v")]}
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)

@@ -1,4 +1,4 @@
-"""An inbox that one operator answers, on every selected database."""
+"""An inbox that one member answers, on every selected database."""
 
 from __future__ import annotations
 

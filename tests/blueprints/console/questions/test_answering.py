@@ -15,7 +15,7 @@ from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.support.questions import ask, reply
@@ -229,7 +229,7 @@ def test_only_those_who_answer_see_the_payload_and_that_is_audited(
 def test_link_to_a_question_survives_signing_in(
     world: World, admin: Caller, alice: Caller, approvals: Caller
 ) -> None:
-    lead = make_operator(world, email="lead@example.com")
+    lead = make_member(world, email="lead@example.com")
     change(admin, approvals, answered_by=[lead.email])
     path, browser = f"/questions/{ask(alice, approvals)}", Browser(world)
     browser.get(path)
@@ -283,7 +283,7 @@ def test_python_sdk_trusts_answered_by_only_in_the_servers_own_report(
     proof = decode(Receipt, alice.get(f"events/{event_id}").json).answered_by
     assert proof is not None
     (event,) = alice.claim()
-    for kind, expected in (("server", proof), ("operator", None), (None, None)):
+    for kind, expected in (("server", proof), ("member", None), (None, None)):
         report = decode(Event, event | {"producer": kind and {"kind": kind}}).delivery_report
         assert report is not None
         assert report.answered_by == expected

@@ -7,22 +7,22 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.operators import Operator, change_role, disable_operator
+from restante.accounts.members import Member, change_role, deactivate_member
 from restante.auth.oauth.device_flow import ANY_AGENT
 from restante.permissions.roles import Role
 from tests.blueprints.console.login.test_device import submit_code
-from tests.blueprints.console.support.browser import device, make_operator, signed_in
+from tests.blueprints.console.support.browser import device, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.world import Caller, World, verbs
 
 
 @pytest.fixture
-def member(world: World) -> Operator:
-    return make_operator(world, role=Role.TENANT_ADMIN)
+def member(world: World) -> Member:
+    return make_member(world, role=Role.TENANT_ADMIN)
 
 
-def log_in(world: World, member: Operator, name: str = "reviewer", **form: str) -> Caller:
+def log_in(world: World, member: Member, name: str = "reviewer", **form: str) -> Caller:
     """Log a new agent in, with the form's default choices."""
     started = device(world, agent_name=name)
     browser = submit_code(signed_in(world, member), started.user_code)
@@ -46,11 +46,11 @@ def find_inbox(agent: Caller) -> Caller:
     return Caller(agent.client, find(agent)["agent_id"], "")
 
 
-def test_new_login_asks_only_its_approver(world: World, member: Operator) -> None:
+def test_new_login_asks_only_its_approver(world: World, member: Member) -> None:
     agent = log_in(world, member)
     inbox = find_inbox(agent)
     event_id = ask(agent, inbox)
-    colleague = make_operator(world, role=Role.TENANT_ADMIN, email="colleague@example.com")
+    colleague = make_member(world, role=Role.TENANT_ADMIN, email="colleague@example.com")
     assert find_inbox(log_in(world, colleague, "other")).id != inbox.id
     assert reply(signed_in(world, colleague), event_id).status_code == 403
     assert agent.post(f"agents/{inbox.id}/inbox/claim", {}).status_code == 404
@@ -59,7 +59,7 @@ def test_new_login_asks_only_its_approver(world: World, member: Operator) -> Non
     assert agent.get(f"events/{event_id}").json["answered_by"]["email"] == member.email
 
 
-def test_one_inbox_serves_only_the_projects_that_have_asked(world: World, member: Operator) -> None:
+def test_one_inbox_serves_only_the_projects_that_have_asked(world: World, member: Member) -> None:
     inbox = find_inbox(log_in(world, member))
     second = log_in(world, member, "second", project="", new_project="later")
     assert inbox.id not in second.get("agents").text
@@ -74,17 +74,17 @@ def test_agent_with_a_secret_is_told_to_log_in(world: World) -> None:
 
 
 @pytest.mark.parametrize("has_left", [True, False])
-def test_former_admin_is_not_asked(world: World, member: Operator, *, has_left: bool) -> None:
+def test_former_admin_is_not_asked(world: World, member: Member, *, has_left: bool) -> None:
     agent = log_in(world, member)
     find(agent)
-    leave = partial(disable_operator, tenant_id=member.tenant_id, operator_id=member.id)
+    leave = partial(deactivate_member, tenant_id=member.tenant_id, member_id=member.id)
     demote = partial(change_role, account=member, role=Role.OPERATOR)
     world.state.database.run(leave if has_left else demote)
     assert "no longer a tenant admin. Run `restante-agent login`" in find(agent)["reason"]
 
 
 def test_agent_cannot_undo_changes_to_the_inbox(
-    world: World, member: Operator, admin: Caller
+    world: World, member: Member, admin: Caller
 ) -> None:
     agent = log_in(world, member)
     inbox = find_inbox(agent)
@@ -94,7 +94,7 @@ def test_agent_cannot_undo_changes_to_the_inbox(
     assert "to enable it" in find(agent)["reason"]
 
 
-def test_removed_inbox_is_replaced(world: World, member: Operator, admin: Caller) -> None:
+def test_removed_inbox_is_replaced(world: World, member: Member, admin: Caller) -> None:
     agent = log_in(world, member)
     removed = find_inbox(agent)
     admin.post(f"admin/agents/{removed.id}/remove")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.administration import audited, change, faults
 from tests.blueprints.support.mcp import send
@@ -36,7 +36,7 @@ def test_answered_by_accepts_only_members_of_the_tenant(
     world: World, admin: Caller, alice: Caller, person: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.tenant("other", "main")
-    make_operator(world, "other", email="stranger@example.com")
+    make_member(world, "other", email="stranger@example.com")
     emails = ["ops@example.com", "stranger@example.com", "no address"]
     assert faults(change(admin, alice, answered_by=emails)) == ["/answered_by/1", "/answered_by/2"]
     assert faults(change(admin, alice, answered_by=emails[:1] * 101)) == ["/answered_by"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import Administrator, change_role, disable_operator
+from restante.accounts.members import AdminCaller, change_role, deactivate_member
 from restante.audit.entries import IN_PROCESS
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import PermissionDenied, Role
@@ -15,7 +15,7 @@ from restante.schedules.manage import (
     update_schedule,
 )
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
-from tests.blueprints.console.support.browser import audit_entries, make_operator, signed_in
+from tests.blueprints.console.support.browser import audit_entries, make_member, signed_in
 from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences
 from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.world import Caller, World
@@ -69,7 +69,7 @@ def test_operator_cannot_change_a_schedule(world: World, alice: Caller, bob: Cal
     browser = signed_in(world)
     browser.get(f"/schedules/{schedule_id}")
     assert not browser.page.one("div", id="actions").all("form")
-    operator = Administrator(world.tenants["acme"], IN_PROCESS, role=Role.OPERATOR)
+    operator = AdminCaller(world.tenants["acme"], IN_PROCESS, role=Role.OPERATOR)
     raw_id = decode_id(Prefix.SCHEDULE, schedule_id)
     for change in (pause_schedule, resume_schedule, update_schedule, delete_schedule):
         with pytest.raises(PermissionDenied):
@@ -121,7 +121,7 @@ def test_admin_changes_the_time(world: World, alice: Caller, bob: Caller) -> Non
     browser.follow()
     assert "At 10:00 on Saturday" in browser.page.text
     entry = audit_entries(world)[-1]
-    assert (entry.action, entry.actor_kind) == ("schedule.update", "operator")
+    assert (entry.action, entry.actor_kind) == ("schedule.update", "member")
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_admin_creates_a_schedule_that_publishes(
     browser.follow()
     assert browser.heading == "Report active"
     entry = audit_entries(world)[-1]
-    assert (entry.action, entry.actor_kind) == ("schedule.create", "operator")
+    assert (entry.action, entry.actor_kind) == ("schedule.create", "member")
     world.pass_time(60)
     publish_due_occurrences(world)
     (event,) = alice.claim()
@@ -171,12 +171,12 @@ def test_new_schedule_shows_errors_at_their_fields(world: World) -> None:
 def test_schedule_pauses_when_its_member_loses_access(
     world: World, alice: Caller, *, is_disabled: bool
 ) -> None:
-    member = make_operator(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
+    member = make_member(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
     browser = signed_in(world, member)
     browser.get(NEW)
     path = browser.send(NEW, **FORM).location
     if is_disabled:
-        world.state.database.run(lambda s: disable_operator(s, member.tenant_id, member.id))
+        world.state.database.run(lambda s: deactivate_member(s, member.tenant_id, member.id))
     else:
         world.state.database.run(lambda s: change_role(s, member, Role.OPERATOR))
     world.pass_time(60)

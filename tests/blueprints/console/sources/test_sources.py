@@ -8,7 +8,7 @@ from restante.permissions.roles import Role
 from restante.sources.counts import REFUSAL_WINDOW
 from restante.sources.schemes import Scheme
 from tests.blueprints.console.login.test_sudo_forms import reauthenticate
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.test_escaping import skeleton
 from tests.blueprints.console.test_overview import alert_titles
@@ -80,7 +80,7 @@ def test_invalid_field_is_explained_and_the_input_is_kept(
 
 
 def test_settings_forms_survive_reauthentication(world: World, alice: Caller) -> None:
-    who = make_operator(world, role=Role.TENANT_ADMIN)
+    who = make_member(world, role=Role.TENANT_ADMIN)
     browser = signed_in(world, who)
     edit = f"/sources/{make_source(world, alice, name='old')}/edit"
     for path, fields in ((NEW, FIELDS | {"scheme": "github"}), (edit, FIELDS)):
@@ -123,7 +123,7 @@ def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Ca
     first, second, healthy = (make_source(world, alice, name=name) for name in "abc")
     world.tenant("other", "main")
     foreign = make_source(world, world.agent("other", "olga", verbs("main")), "other")
-    who = make_operator(world)
+    who = make_member(world)
     deliver(world, healthy, b'{"n": 1}')
     alice.claim()
     deliver(world, foreign, secret="forged")

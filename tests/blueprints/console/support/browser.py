@@ -1,4 +1,4 @@
-"""Simulate operators' browsers and pending device logins."""
+"""Simulate members' browsers and pending device logins."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from flask.testing import FlaskClient
 from sqlalchemy import select
 from werkzeug.test import TestResponse
 
-from restante.accounts.operators import Operator, invite_operator
+from restante.accounts.members import Member, create_member
 from restante.audit.entries import IN_PROCESS
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.auth.oauth.device_flow import (
@@ -87,7 +87,7 @@ class Browser:
         found = self.client.get_cookie(name, domain=self.host)
         return None if found is None else found.value
 
-    def signs_in(self, who: Operator, purpose: LinkPurpose = LinkPurpose.SIGN_IN) -> TestResponse:
+    def signs_in(self, who: Member, purpose: LinkPurpose = LinkPurpose.SIGN_IN) -> TestResponse:
         """Sign in with a new one-time link."""
         secret = self.world.state.database.run(lambda s: create_link(s, who, purpose))
         assert self.get(f"/sign-in/{secret}").status_code == 200
@@ -95,27 +95,27 @@ class Browser:
         return self.post(f"/sign-in/{secret}", data)
 
 
-def make_operator(
+def make_member(
     world: World,
     tenant: str | None = "acme",
     role: Role = Role.OPERATOR,
     email: str = "ops@example.com",
-) -> Operator:
-    """Invite an operator to a tenant, or to the platform if `tenant` is None."""
+) -> Member:
+    """Invite a member to a tenant, or to the platform if `tenant` is None."""
     tenant_id = None if tenant is None else world.tenants[tenant]
-    return world.state.database.run(lambda s: invite_operator(s, tenant_id, email=email, role=role))
+    return world.state.database.run(lambda s: create_member(s, tenant_id, email=email, role=role))
 
 
-def signed_in(world: World, who: Operator | None = None, **kwargs: Any) -> Browser:
-    """A browser in which an operator is signed in."""
+def signed_in(world: World, who: Member | None = None, **kwargs: Any) -> Browser:
+    """A browser in which a member is signed in."""
     browser = Browser(world)
-    assert browser.signs_in(who or make_operator(world, **kwargs)).status_code == 303
+    assert browser.signs_in(who or make_member(world, **kwargs)).status_code == 303
     return browser
 
 
 def add_colleague(world: World) -> None:
     """Give the tenant a second member, so that forms require a reason."""
-    make_operator(world, email="colleague@example.com")
+    make_member(world, email="colleague@example.com")
 
 
 def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceAuthorization:

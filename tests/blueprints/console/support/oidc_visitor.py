@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.operators import Operator, invite_operator
+from restante.accounts.members import Member, create_member
 from restante.auth.login.oidc_settings import RETURN_PATH
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.rogue_provider import EMAIL, RogueProvider
@@ -70,8 +70,8 @@ class Visitor:
         return self.client.get("/account", base_url=self.base).status_code == 200
 
 
-def invited(world: World, tenant: str = "acme", *, email: str = EMAIL) -> Operator:
+def invited(world: World, tenant: str = "acme", *, email: str = EMAIL) -> Member:
     """Invite a tenant admin who has not signed in yet."""
     return world.state.database.run(
-        lambda s: invite_operator(s, world.tenants[tenant], email=email, role=Role.TENANT_ADMIN)
+        lambda s: create_member(s, world.tenants[tenant], email=email, role=Role.TENANT_ADMIN)
     )

@@ -14,7 +14,7 @@ from webauthn.helpers import bytes_to_base64url as encode
 from webauthn.helpers import encode_cbor
 from werkzeug.test import TestResponse
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.audit.entries import IN_PROCESS
 from restante.auth.login.passkeys import Credential, add_passkey, list_passkeys
 from tests.blueprints.console.support.browser import Browser
@@ -100,7 +100,7 @@ class PasskeyForm:
 
 
 def enrol(browser: Browser, authenticator: Authenticator, **typed: str) -> TestResponse:
-    """Create a passkey for the signed-in operator."""
+    """Create a passkey for the signed-in member."""
     form = PasskeyForm.open(browser, "/account/passkeys/new")
     return form.submit(authenticator.create(form.fetch_options()), **typed)
 
@@ -111,7 +111,7 @@ def present(browser: Browser, authenticator: Authenticator, path: str = "/sign-i
     return form.submit(authenticator.get(form.fetch_options()))
 
 
-def make_passkey(world: World, owner: Operator, name: str = "Laptop") -> str:
+def make_passkey(world: World, owner: Member, name: str = "Laptop") -> str:
     """Store a passkey that cannot sign in, and return its ID."""
     credential = Credential("localhost", os.urandom(32), b"", 0)
     run = world.state.database.run

@@ -6,7 +6,7 @@ from typing import Any
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from restante.sources.manage import create_source
@@ -18,7 +18,7 @@ from tests.support.jobs import make_job
 
 def make_source(world: World, recipient: Caller, tenant: str = "acme", **settings: Any) -> str:
     """Create a source, by default for GitHub with SECRET, and return its ID."""
-    admin = Administrator(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    admin = AdminCaller(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     fields: dict[str, Any] = {"name": "hub", "project": "main", "recipients": [recipient.id]}
     fields |= {"scheme": Scheme.GITHUB, "secret": SECRET, **settings}
     secrets = world.state.source_secrets

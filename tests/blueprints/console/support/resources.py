@@ -8,7 +8,7 @@ from restante.audit.listing import list_entries
 from restante.auth.login.drafts import Draft, save_draft
 from restante.ids import Prefix, encode_id
 from restante.models.members import MemberSession
-from tests.blueprints.console.support.browser import make_operator, signed_in
+from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.support.resources import Resources, create_resources
@@ -23,9 +23,9 @@ def seed_resources(
     """Seed a tenant that has the project `slug`, and return an example for each URL variable."""
     home = create_resources(world, tenant, name)
     event = home.agent.get(f"A/inbox/{home.ids.rejected}").json
-    who = make_operator(world, tenant, email=f"{name}@example.com")
+    who = make_member(world, tenant, email=f"{name}@example.com")
     signed_in(world, who)
-    session = select(MemberSession.session_id).where(MemberSession.operator_id == who.id)
+    session = select(MemberSession.session_id).where(MemberSession.member_id == who.id)
     raw = world.state.database.run(lambda s: s.execute(session).scalar_one())
     return home, {
         "session_id": encode_id(Prefix.SESSION, raw),
@@ -41,7 +41,7 @@ def seed_resources(
         "schedule_id": home.ids.schedule_id,
         "service_id": home.ids.service_id,
         "credential_id": home.ids.service_credential,
-        "operator_id": who.public_id,
+        "member_id": who.public_id,
         "entry_id": latest_entry_id(world, tenant),
         "draft_id": world.state.database.run(lambda s: save_draft(s, who, DRAFT)),
         "slug": slug,

@@ -23,7 +23,7 @@ from tests.blueprints.console.support.browser import Browser, actions, audit_ent
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import World, verbs
 
-CONTEXT = AuditContext(Actor(ActorKind.OPERATOR, "opr_" + "1" * 32), "192.0.2.7", "req-1")
+CONTEXT = AuditContext(Actor(ActorKind.MEMBER, "opr_" + "1" * 32), "192.0.2.7", "req-1")
 
 
 def add_entries(

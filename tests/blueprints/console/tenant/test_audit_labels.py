@@ -14,11 +14,11 @@ from restante.audit.listing import StoredEntry
     ("action", "reason", "words"),
     [
         ("session.begin", "link", "Signed in with a link"),
-        ("operator.invite", "a@example.com, tenant_admin", "tenant admin"),
+        ("member.invite", "a@example.com, tenant_admin", "tenant admin"),
         (
-            "operator.update",
-            "role changed from tenant_admin to operator",
-            "role changed from tenant admin to operator",
+            "member.update",
+            "role changed from tenant_admin to member",
+            "role changed from tenant admin to member",
         ),
         ("agent.create", "a@example.com", None),
         ("agent.pause", "a_b", "a_b"),

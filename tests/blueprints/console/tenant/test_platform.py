@@ -5,7 +5,7 @@ from __future__ import annotations
 from restante import __version__
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.world import Caller, World
 
@@ -47,7 +47,7 @@ def test_status_page_reports_maintenance_lag(world: World, alice: Caller, bob: C
 
 
 def test_creating_a_tenant_requires_recent_authentication(world: World, alice: Caller) -> None:
-    who = make_operator(world, None, Role.PLATFORM_ADMIN, "p@example.com")
+    who = make_member(world, None, Role.PLATFORM_ADMIN, "p@example.com")
     browser = signed_in(world, who)
     browser.get("/platform/tenants")
     assert "acme" in browser.page.text

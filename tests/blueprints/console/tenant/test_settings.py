@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import disable_operator
+from restante.accounts.members import deactivate_member
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    make_operator,
+    make_member,
     signed_in,
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
@@ -190,9 +190,9 @@ def test_settings_are_validated_and_saved(world: World, admin: Browser) -> None:
 
 
 def test_admin_pages_pass_markup_and_size_checks(world: World, admin: Browser, ci: Caller) -> None:
-    staff = make_operator(world)
-    world.state.database.run(lambda s: disable_operator(s, staff.tenant_id, staff.id))
-    invited = make_operator(world, email="new@example.com")
+    staff = make_member(world)
+    world.state.database.run(lambda s: deactivate_member(s, staff.tenant_id, staff.id))
+    invited = make_member(world, email="new@example.com")
     for path in (
         "/projects/main",
         "/services/new",
@@ -208,7 +208,7 @@ def test_admin_pages_pass_markup_and_size_checks(world: World, admin: Browser, c
         check_style_size(admin.page)
 
 
-def test_wu_038_operator_has_read_only_access(world: World, ci: Caller) -> None:
+def test_wu_038_member_has_read_only_access(world: World, ci: Caller) -> None:
     browser = signed_in(world)
     for path in ("/projects", "/projects/main", "/services", f"/services/{ci.id}"):
         assert browser.get(path).status_code == 200, path

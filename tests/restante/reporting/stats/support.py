@@ -7,7 +7,7 @@ from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
 from testkit.factories import AgentInbox
-from tests.restante.reporting.test_inbox_list import operator
+from tests.restante.reporting.test_inbox_list import member
 
 
 def find_agent(inbox: AgentInbox, agent_id: bytes) -> Client:
@@ -27,4 +27,4 @@ def load_points(
         find_agent(inbox, agent_id) if agent_id else None,
         inbox.tenant.projects[project].id if project else None,
     )
-    return inbox.run(lambda s: load_series(s, operator(inbox.tenant.id), RANGES[range_name], scope))
+    return inbox.run(lambda s: load_series(s, member(inbox.tenant.id), RANGES[range_name], scope))

@@ -31,7 +31,7 @@ from restante.storage.clock import database_now
 from restante_server.jobs.stats import record_arrivals, write_sample
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.reporting.stats.support import find_agent, load_points
-from tests.restante.reporting.test_inbox_list import operator
+from tests.restante.reporting.test_inbox_list import member
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
@@ -260,7 +260,7 @@ def test_failed_flush_keeps_its_counts(inbox: AgentInbox, monkeypatch: pytest.Mo
 
 
 def test_default_range_grows_with_the_history(inbox: AgentInbox) -> None:
-    admin, newer = operator(inbox.tenant.id), inbox.tenant.agent()
+    admin, newer = member(inbox.tenant.id), inbox.tenant.agent()
     publish(inbox, 1)
     chosen = []
     for hours in (0, 2, 5, 48):

@@ -1,4 +1,4 @@
-"""An operator's release and early delivery race with acks, claims, cancellations and timers."""
+"""A member's release and early delivery race with acks, claims, cancellations and timers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.races.verbs import (
     cancelling,
     delivering_now,
     later,
-    operator_releasing,
+    member_releasing,
     scavenging,
 )
 from tests.restante.bulk.test_canary import stop_canary_job
@@ -28,7 +28,7 @@ with_and_without_key = pytest.mark.parametrize("key", [None, "k"])
 def test_ack_that_waits_for_a_release_is_stale(inbox: AgentInbox, key: str | None) -> None:
     inbox.publish(ordering_key=key)
     event = inbox.take_one()
-    release = Player(inbox.database, operator_releasing(inbox, event), holding=True)
+    release = Player(inbox.database, member_releasing(inbox, event), holding=True)
     ack = Player(inbox.database, acking(inbox, event))
     ack.wait_until_blocked()
     assert release.commit() == [event.id]
@@ -42,7 +42,7 @@ def test_release_that_waits_for_an_ack_changes_nothing(inbox: AgentInbox, key: s
     inbox.publish(ordering_key=key)
     event = inbox.take_one()
     ack = Player(inbox.database, acking(inbox, event), holding=True)
-    release = Player(inbox.database, operator_releasing(inbox, event))
+    release = Player(inbox.database, member_releasing(inbox, event))
     release.wait_until_blocked()
     ack.commit()
     assert (release.answer(), inbox.state(event.id)) == ([], State.COMPLETED)
@@ -55,7 +55,7 @@ def test_release_that_waits_for_the_lease_timer_changes_nothing(
     inbox.publish(ordering_key=key)
     event = inbox.take_one(lease_seconds=60)
     timer = Player(later(inbox, 60).database, scavenging(inbox), holding=True)
-    release = Player(inbox.database, operator_releasing(inbox, event))
+    release = Player(inbox.database, member_releasing(inbox, event))
     release.wait_until_blocked()
     assert (timer.commit(), release.answer(), inbox.row(event.id).attempts) == (1, [], 1)
 
@@ -63,7 +63,7 @@ def test_release_that_waits_for_the_lease_timer_changes_nothing(
 def test_lease_timer_skips_an_event_that_is_being_released(inbox: AgentInbox) -> None:
     inbox.publish()
     event = inbox.take_one(lease_seconds=60)
-    release = Player(inbox.database, operator_releasing(inbox, event), holding=True)
+    release = Player(inbox.database, member_releasing(inbox, event), holding=True)
     assert Player(later(inbox, 60).database, scavenging(inbox)).answer() == 0
     release.commit()
     assert (later(inbox, 60).run_due(), inbox.row(event.id).attempts) == (0, 0)
@@ -104,7 +104,7 @@ def test_cancelled_scheduled_event_is_not_delivered(inbox: AgentInbox) -> None:
     assert (delivery.answer(), inbox.take()) == (False, [])
 
 
-def test_two_operators_continue_a_stopped_job_once(inbox: AgentInbox) -> None:
+def test_two_members_continue_a_stopped_job_once(inbox: AgentInbox) -> None:
     job_id, _ = stop_canary_job(inbox)
 
     def continuing(session):

@@ -1,4 +1,4 @@
-"""Test an operator's release of a lease, and delivery of an event before its time."""
+"""Test a member's release of a lease, and delivery of an event before its time."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import pytest
 from restante.errors import StaleClaim
 from restante.lifecycle import State
 from testkit.factories import AgentInbox, pass_time, set_rules
-from tests.races.verbs import delivering_now, operator_releasing
+from tests.races.verbs import delivering_now, member_releasing
 
 
 def test_old_holder_is_stale_even_before_the_next_claim(inbox: AgentInbox) -> None:
     inbox.publish()
     event = inbox.take_one()
-    assert inbox.run(operator_releasing(inbox, event)) == [event.id]
+    assert inbox.run(member_releasing(inbox, event)) == [event.id]
     for settle in (inbox.ack, inbox.renew, inbox.release, inbox.reject):
         with pytest.raises(StaleClaim) as refusal:
             settle(event)
@@ -26,7 +26,7 @@ def test_release_uses_no_attempt_and_never_quarantines(inbox: AgentInbox) -> Non
     set_rules(inbox.database, max_releases=1)
     event_id = inbox.publish(max_attempts=1).event_id
     for _ in range(3):
-        inbox.run(operator_releasing(inbox, inbox.take_one()))
+        inbox.run(member_releasing(inbox, inbox.take_one()))
     assert (inbox.state(event_id), inbox.row(event_id).attempts) == (State.CLAIMABLE, 0)
 
 
@@ -35,15 +35,15 @@ def test_newer_claim_and_other_inbox_are_not_released(inbox: AgentInbox) -> None
     old = inbox.take_one()
     inbox.release(old)
     new = inbox.take_one()
-    assert inbox.run(operator_releasing(inbox, old)) == []
-    assert inbox.run(operator_releasing(inbox.tenant.agent(), new)) == []
+    assert inbox.run(member_releasing(inbox, old)) == []
+    assert inbox.run(member_releasing(inbox.tenant.agent(), new)) == []
     assert inbox.ack(new)["status"] == "completed"
 
 
 def test_released_event_keeps_its_ordering_key_and_frees_its_slot(inbox: AgentInbox) -> None:
     inbox.set_limits(max_in_flight=1)
     head, successor = (inbox.publish(ordering_key="k").event_id for _ in range(2))
-    inbox.run(operator_releasing(inbox, inbox.take_one()))
+    inbox.run(member_releasing(inbox, inbox.take_one()))
     assert (inbox.take_one().id, inbox.state(successor)) == (head, State.WAITING)
 
 
@@ -51,7 +51,7 @@ def test_release_carries_out_a_requested_cancellation(inbox: AgentInbox) -> None
     head, successor = (inbox.publish(ordering_key="k").event_id for _ in range(2))
     event = inbox.take_one()
     inbox.cancel(head)
-    inbox.run(operator_releasing(inbox, event))
+    inbox.run(member_releasing(inbox, event))
     assert (inbox.state(head), inbox.take_one().id) == (State.CANCELLED, successor)
 
 
@@ -59,7 +59,7 @@ def test_expired_lease_still_counts_as_an_attempt(inbox: AgentInbox) -> None:
     inbox.publish()
     event = inbox.take_one(lease_seconds=10)
     pass_time(inbox.database, 10)
-    assert (inbox.run(operator_releasing(inbox, event)), inbox.row(event.id).attempts) == ([], 1)
+    assert (inbox.run(member_releasing(inbox, event)), inbox.row(event.id).attempts) == ([], 1)
 
 
 def test_scheduled_event_joins_the_end_of_its_ordering_key(inbox: AgentInbox) -> None:

@@ -1,4 +1,4 @@
-"""Publish an event on behalf of an operator, such as a test event from the console."""
+"""Publish an event on behalf of a member, such as a test event from the console."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
@@ -24,9 +24,9 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 
 
-def publish_as_operator(
+def publish_as_member(
     session: Session,
-    admin: Administrator,
+    admin: AdminCaller,
     recipient_id: bytes,
     *,
     project: str,
@@ -36,12 +36,12 @@ def publish_as_operator(
 ) -> Published:
     """Publish one event, and record it in the audit log without its contents.
 
-    The event's producer has the kind and the name `operator`, and the operator's id. Agents never
-    see an operator's name or email address. Nothing is written if an error is raised.
+    The event's producer has the kind and the name `member`, and the member's id. Agents never
+    see a member's name or email address. Nothing is written if an error is raised.
 
     Args:
         payload: The text of a valid JSON object within the size limit. It is stored byte for byte.
-        copy_of: The public id of the event that the operator started from. Both are erased together.
+        copy_of: The public id of the event that the member started from. Both are erased together.
         fields: The other fields of the event, as `message` takes them.
 
     Raises:
@@ -67,7 +67,7 @@ def publish_as_operator(
 
 
 def _lock_original(
-    session: Session, admin: Administrator, public_id: str, recipient_id: bytes
+    session: Session, admin: AdminCaller, public_id: str, recipient_id: bytes
 ) -> bytes:
     """Keep an event from being erased until its copy is committed, and return its id."""
     original = rows.find_tenant_event(session, admin.tenant_id, decode_id(Prefix.EVENT, public_id))
@@ -78,13 +78,13 @@ def _lock_original(
     return original.event_id
 
 
-def build_producer(session: Session, tenant_id: bytes, operator_id: str) -> Principal:
-    """Return the producer of an operator's events. It may publish in every project of the tenant."""
+def build_producer(session: Session, tenant_id: bytes, member_id: str) -> Principal:
+    """Return the producer of a member's events. It may publish in every project of the tenant."""
     return Principal(
         tenant_id,
-        PrincipalKind.OPERATOR,
-        decode_id(Prefix.OPERATOR, operator_id) or b"",
-        "operator",
+        PrincipalKind.MEMBER,
+        decode_id(Prefix.MEMBER, member_id) or b"",
+        "member",
         frozenset({TenantScope.EVENTS_PUBLISH}),
         load_projects(session, tenant_id),
     )

@@ -1,4 +1,4 @@
-"""Release leases for an operator, so that events do not wait for a consumer that is stuck.
+"""Release leases for a member, so that events do not wait for a consumer that is stuck.
 
 This is a release without an error, made in the holder's place. The holder's generation fails the
 fence from then on, also if nobody has claimed the event again. The attempt is given back, and the
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
-from restante.accounts.operators import Administrator
+from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id
 from restante.inbox import locks, transitions
@@ -25,7 +25,7 @@ MAX_LEASES = 200
 
 def release_leases(
     session: Session,
-    administrator: Administrator,
+    admin: AdminCaller,
     agent: Client,
     generations: Mapping[bytes, int],
     *,
@@ -38,7 +38,7 @@ def release_leases(
 
     Args:
         session: The open transaction.
-        administrator: The caller.
+        admin: The caller.
         agent: The owner of the inbox, which the caller has loaded for its tenant.
         generations: The claim generation to release, by event id. An event is skipped if that
             claim has ended, or if the event is not in the agent's inbox.
@@ -47,13 +47,13 @@ def release_leases(
     Returns:
         The ids of the events whose lease was released, in sequence order.
     """
-    administrator.require(Permission.EVENTS_REDRIVE)
+    admin.require(Permission.EVENTS_REDRIVE)
     found = locks.locate_events(session, generations)
     locked = locks.lock_events(session, [row for row in found if row.recipient_id == agent.id])
     live = locked.where(lambda row: not check_fence(row, generations[row.event_id], locked.now))
-    actor = administrator.audit.actor.label
+    actor = admin.audit.actor.label
     transitions.apply_trigger(session, live, Trigger.REVOKE, note=reason, actor=actor)
     for event_id in live.rows:
         target = encode_id(Prefix.EVENT, event_id)
-        administrator.record(session, Action.EVENT_RELEASE, target, reason=reason)
+        admin.record(session, Action.EVENT_RELEASE, target, reason=reason)
     return list(live.rows)

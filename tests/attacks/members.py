@@ -1,4 +1,4 @@
-"""Console operators that send session cookies and forms over HTTP."""
+"""Console members that send session cookies and forms over HTTP."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from urllib.parse import urlencode
 
 from sqlalchemy import update
 
-from restante.accounts.operators import invite_operator
+from restante import models
+from restante.accounts.members import create_member
 from restante.auth.login.sessions import LoginMethod, begin_session
-from restante.models.members import Member
 from restante.permissions.roles import Role
 from tests.attacks.http_client import FORM, HttpClient, Response, new_address
 from tests.attacks.target_server import Tenant
@@ -20,8 +20,8 @@ _CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
 
 
 @dataclass(frozen=True)
-class Operator:
-    """A signed-in operator with its own source address."""
+class Member:
+    """A signed-in member with its own source address."""
 
     id: bytes
     public_id: str
@@ -52,12 +52,16 @@ class Operator:
         return f"restante-session={self.session}"
 
 
-def new_operator(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Operator:
-    """Create an operator of the tenant who has just signed in."""
+def new_member(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Member:
+    """Create a member of the tenant who has just signed in."""
     target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
-    who = target_server.run(lambda s: invite_operator(s, tenant.id, email=email, role=role))
-    target_server.change(update(Member).where(Member.operator_id == who.id).values(status="active"))
+    who = target_server.run(lambda s: create_member(s, tenant.id, email=email, role=role))
+    target_server.change(
+        update(models.members.Member)
+        .where(models.members.Member.member_id == who.id)
+        .values(status="active")
+    )
     session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
-    return Operator(
+    return Member(
         who.id, who.public_id, session, target_server.http(new_address()), target_server.issuer
     )

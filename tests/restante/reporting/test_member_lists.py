@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.accounts.operators import Administrator, find_operator, invite_operator
+from restante.accounts.members import AdminCaller, create_member, get_member_by_email
 from restante.accounts.tenants import list_tenants
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination import assignment_listing
@@ -17,11 +17,11 @@ from restante.reporting.event_search import list_tenant_events
 from testkit.factories import AgentInbox, make_tenant
 from tests.restante.quarantine.factories import poison
 
-BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
+BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 
 
-def operator(tenant_id: bytes) -> Administrator:
-    return Administrator(tenant_id, BY, role=Role.OPERATOR)
+def operator(tenant_id: bytes) -> AdminCaller:
+    return AdminCaller(tenant_id, BY, role=Role.OPERATOR)
 
 
 def test_events_across_inboxes_are_paged_newest_first(inbox: AgentInbox) -> None:
@@ -92,9 +92,9 @@ def test_causes_count_all_matching_events(inbox: AgentInbox, monkeypatch) -> Non
 
 def test_platform_view_lists_tenants_and_maintenance(inbox: AgentInbox) -> None:
     invited = inbox.run(
-        lambda s: invite_operator(s, None, email="p@example.com", role=Role.PLATFORM_ADMIN)
+        lambda s: create_member(s, None, email="p@example.com", role=Role.PLATFORM_ADMIN)
     )
-    who = inbox.run(lambda s: find_operator(s, invited.email))
+    who = inbox.run(lambda s: get_member_by_email(s, invited.email))
     tenants, token = inbox.run(lambda s: list_tenants(s, who, limit=100))
     (mine,) = [item for item in tenants if item.agents]
     assert (mine.projects, mine.services, token) == (2, 1, None)

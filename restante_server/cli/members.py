@@ -1,4 +1,4 @@
-"""The `restante operator` commands, which manage console users and their sign-in links."""
+"""The `restante member` commands, which manage console users and their sign-in links."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import TypeVar
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts import approved_logins, operators
+from restante.accounts import approved_logins, members
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import lock_platform_chain
 from restante.audit.entries import AuditContext
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
 from restante.storage.clock import format_timestamp
-from restante_server.cli.accounts import list_operators
+from restante_server.cli.accounts import list_members
 from restante_server.cli.base import TENANT_HELP, Group
 from restante_server.cli.if_missing import (
     describe_creation,
@@ -43,18 +43,16 @@ _email_option = click.option(
 
 
 @click.group(cls=Group)
-def operator() -> None:
+def member() -> None:
     """Manage members: the people who sign in to the console."""
 
 
-operator.add_command(list_operators)
+member.add_command(list_members)
 
 
-@operator.command(
+@member.command(
     "invite",
-    examples=[
-        "restante operator invite --tenant acme --email ada@example.com\n--role tenant_admin"
-    ],
+    examples=["restante member invite --tenant acme --email ada@example.com\n--role tenant_admin"],
 )
 @click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
 @_email_option
@@ -66,7 +64,7 @@ operator.add_command(list_operators)
     "also manages access, and a platform_admin creates and manages tenants.",
 )
 @if_missing_option
-def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bool) -> None:
+def member_invite(tenant: str | None, email: str, role: str, *, if_missing: bool) -> None:
     """Add a member and print a sign-in link.
 
     The link works once and is valid for three days. A platform_admin belongs to no tenant, even if
@@ -79,55 +77,55 @@ def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bo
         tenant_id = _find_tenant_id(session, tenant)
         return None if role == Role.PLATFORM_ADMIN else tenant_id
 
-    def find(session: Session) -> operators.Operator | None:
+    def find(session: Session) -> members.Member | None:
         tenant_id = find_owner(session)
         if role == Role.PLATFORM_ADMIN:
             lock_platform_chain(session)  # The unique index ignores rows without a tenant.
-        return operators.lookup_operator(session, email, tenant_id)
+        return members.find_member_by_email(session, email, tenant_id)
 
-    def invite(session: Session) -> tuple[operators.Operator, str]:
+    def invite(session: Session) -> tuple[members.Member, str]:
         audit = command_audit_context()
-        account = operators.invite_operator(
+        account = members.create_member(
             session, find_owner(session), email=email, role=Role(role), audit=audit
         )
         return account, create_link(session, account, LinkPurpose.INVITE, audit=audit)
 
     found, _ = find_or_create(find, invite, if_missing=if_missing)
-    if isinstance(found, operators.Operator):
+    if isinstance(found, members.Member):
         text = describe_creation("member", found.email, found.public_id, is_new=False)
-        print_creation({"operator_id": found.public_id, "role": found.role}, text, is_new=False)
+        print_creation({"member_id": found.public_id, "role": found.role}, text, is_new=False)
     else:
         _print_link(*found)
 
 
-@operator.command("link", examples=["restante operator link --email ada@example.com"])
+@member.command("link", examples=["restante member link --email ada@example.com"])
 @_tenant_option
 @_email_option
-def operator_link(tenant: str | None, email: str) -> None:
+def member_link(tenant: str | None, email: str) -> None:
     """Print a sign-in link for a member.
 
     The link works once and is valid for 15 minutes.
     """
-    account, secret = _run_on_operator(
+    account, secret = _run_on_member(
         tenant, email, partial(create_link, purpose=LinkPurpose.SIGN_IN)
     )
     _print_link(account, secret)
 
 
-@operator.command("unbind")
+@member.command("unbind")
 @_tenant_option
 @_email_option
-def operator_unbind(tenant: str | None, email: str) -> None:
+def member_unbind(tenant: str | None, email: str) -> None:
     """Unlink a member from the identity provider.
 
     The member is signed out. The next person who signs in through the provider with this verified
     email address gets the member's account.
     """
-    account, _ = _run_on_operator(tenant, email, operators.unbind_operator)
-    _print_operator(account, "The member is signed out and unlinked from the identity provider.")
+    account, _ = _run_on_member(tenant, email, members.unbind_member)
+    _print_member(account, "The member is signed out and unlinked from the identity provider.")
 
 
-@operator.command("disable")
+@member.command("disable")
 @_tenant_option
 @_email_option
 @click.option(
@@ -135,7 +133,7 @@ def operator_unbind(tenant: str | None, email: str) -> None:
     is_flag=True,
     help="Also revoke the device logins that the member approved.",
 )
-def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> None:
+def member_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> None:
     """Disable a member and sign them out.
 
     Their unused sign-in links stop working. The command lists the device logins that the member
@@ -144,14 +142,14 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> 
     """
 
     def disable(
-        session: Session, account: operators.Operator, audit: AuditContext
+        session: Session, account: members.Member, audit: AuditContext
     ) -> list[approved_logins.ApprovedLogin]:
-        operators.disable_operator(session, account.tenant_id, account.id, audit=audit)
+        members.deactivate_member(session, account.tenant_id, account.id, audit=audit)
         if revoke_logins:
             return approved_logins.revoke_approved_logins(session, account.id, audit=audit)
         return approved_logins.list_approved_logins(session, account.id)
 
-    account, logins = _run_on_operator(tenant, email, disable)
+    account, logins = _run_on_member(tenant, email, disable)
     lines = ["The member is disabled and signed out."]
     if logins:
         lines.append(
@@ -171,43 +169,43 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> 
         | {"revoked": revoke_logins}
         for login in logins
     ]
-    _print_operator(account, *lines, logins=serialized)
+    _print_member(account, *lines, logins=serialized)
 
 
-@operator.command("enable")
+@member.command("enable")
 @_tenant_option
 @_email_option
-def operator_enable(tenant: str | None, email: str) -> None:
+def member_enable(tenant: str | None, email: str) -> None:
     """Allow a disabled member to sign in again.
 
-    Run `restante operator link` afterwards if they need a sign-in link.
+    Run `restante member link` afterwards if they need a sign-in link.
     """
-    account, _ = _run_on_operator(tenant, email, operators.enable_operator)
-    _print_operator(account, "The member can sign in again.")
+    account, _ = _run_on_member(tenant, email, members.reactivate_member)
+    _print_member(account, "The member can sign in again.")
 
 
 def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:
     return None if tenant is None else find_tenant(session, tenant).id
 
 
-def _run_on_operator(
+def _run_on_member(
     tenant: str | None, email: str, act: Callable[..., T]
-) -> tuple[operators.Operator, T]:
-    """Find an operator and call `act(session, operator, audit=...)`. Return both results."""
+) -> tuple[members.Member, T]:
+    """Find a member and call `act(session, member, audit=...)`. Return both results."""
 
-    def work(session: Session) -> tuple[operators.Operator, T]:
-        account = operators.find_operator(session, email, _find_tenant_id(session, tenant))
+    def work(session: Session) -> tuple[members.Member, T]:
+        account = members.get_member_by_email(session, email, _find_tenant_id(session, tenant))
         return account, act(session, account, audit=command_audit_context())
 
     return run(work)
 
 
-def _print_operator(account: operators.Operator, *lines: str, **fields: object) -> None:
-    data = {"operator_id": account.public_id, **fields}
-    print_result(data, f"operator_id: {account.public_id}", *lines)
+def _print_member(account: members.Member, *lines: str, **fields: object) -> None:
+    data = {"member_id": account.public_id, **fields}
+    print_result(data, f"member_id: {account.public_id}", *lines)
 
 
-def _print_link(account: operators.Operator, secret: str) -> None:
+def _print_link(account: members.Member, secret: str) -> None:
     public_url = find_public_url()
     url = f"{public_url or DEFAULT_PUBLIC_URL}/sign-in/{secret}"
     if public_url is None:
@@ -216,7 +214,7 @@ def _print_link(account: operators.Operator, secret: str) -> None:
             "your server has a different URL, set the variable or edit the link."
         )
     print_creation(
-        {"operator_id": account.public_id, "url": url},
-        f"operator_id: {account.public_id}\nurl:         {url}\nThe link can be used only once.",
+        {"member_id": account.public_id, "url": url},
+        f"member_id: {account.public_id}\nurl:         {url}\nThe link can be used only once.",
         is_new=True,
     )

@@ -1,4 +1,4 @@
-"""Test the `restante operator` commands."""
+"""Test the `restante member` commands."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from restante.accounts.operators import Operator
+from restante.accounts.members import Member
 from restante.auth.login.links import consume_link
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
@@ -28,37 +28,37 @@ def command(tmp_path: Path, restante_command: Callable[[str], RestanteCommand]) 
 
 
 def invited(command: RestanteCommand, *words: str) -> dict[str, str]:
-    return command.json("operator", "invite", "--email", "ops@example.com", *words)
+    return command.json("member", "invite", "--email", "ops@example.com", *words)
 
 
 def test_invite_and_link_create_valid_sign_in_links(
     command: RestanteCommand, tmp_path: Path
 ) -> None:
     created = invited(command, "--tenant", "acme", "--role", "tenant_admin")
-    again = command.json("operator", "link", "--email", "OPS@example.com")
-    assert created.keys() == again.keys() == {"operator_id", "url"}
-    assert created["operator_id"] == again["operator_id"]
-    assert created["operator_id"].startswith("opr_")
+    again = command.json("member", "link", "--email", "OPS@example.com")
+    assert created.keys() == again.keys() == {"member_id", "url"}
+    assert created["member_id"] == again["member_id"]
+    assert created["member_id"].startswith("opr_")
     engine = make_engine(f"sqlite:///{tmp_path / 'mail.db'}")
     for reported in (created, again):
         start, secret = reported["url"].rsplit("/", 1)
         assert start == "https://inbox.example.com/sign-in"
         found = Database(engine).run(lambda s, x=secret: consume_link(s, x))
-        assert isinstance(found, Operator)
+        assert isinstance(found, Member)
         assert (found.email, found.tenant_name) == ("ops@example.com", "acme")
     engine.dispose()
 
 
 def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand) -> None:
-    invite = ("operator", "invite", "--email")
-    assert invited(command, "--role", "platform_admin")["operator_id"]
+    invite = ("member", "invite", "--email")
+    assert invited(command, "--role", "platform_admin")["member_id"]
     invited(command, "--tenant", "acme", "--role", "operator")
     for words, expected in (
         ((*invite, "ops@example.com", "--tenant", "acme", "--role", "operator"), "already"),
         ((*invite, "nonsense", "--tenant", "acme", "--role", "operator"), "valid email address"),
         ((*invite, "a@example.com", "--tenant", "nobody", "--role", "operator"), "No tenant"),
-        (("operator", "link", "--email", "b@example.com"), "No member"),
-        (("operator", "link", "--email", "ops@example.com"), "several tenants"),
+        (("member", "link", "--email", "b@example.com"), "No member"),
+        (("member", "link", "--email", "ops@example.com"), "several tenants"),
     ):
         done = command.run(*words)
         assert (done.returncode, done.stdout) == (1, ""), words
@@ -68,11 +68,11 @@ def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand)
 
 def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_path: Path) -> None:
     invited(command, "--tenant", "acme", "--role", "operator")
-    assert command.json("operator", "unbind", "--email", "ops@example.com")["operator_id"]
-    assert "No member" in command.run("operator", "unbind", "--email", "x@example.com").stderr
+    assert command.json("member", "unbind", "--email", "ops@example.com")["member_id"]
+    assert "No member" in command.run("member", "unbind", "--email", "x@example.com").stderr
     for act in ("disable", "enable"):
-        assert command.json("operator", act, "--email", "ops@example.com")["operator_id"]
-        refused = command.run("operator", "link", "--email", "ops@example.com").stderr
+        assert command.json("operator", act, "--email", "ops@example.com")["member_id"]
+        refused = command.run("member", "link", "--email", "ops@example.com").stderr
         assert ("disabled" in refused) is (act == "disable"), act
     provider = RogueProvider()
     try:

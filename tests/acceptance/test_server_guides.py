@@ -1,4 +1,4 @@
-"""Run the commands in the operator documentation against a temporary installation."""
+"""Run the commands in the member documentation against a temporary installation."""
 
 from __future__ import annotations
 
