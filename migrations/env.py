@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import sqlalchemy as sa
 from alembic import context
 from flask import current_app
+from sqlalchemy.dialects import mysql
 
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
+from restante.models.types import ConvertedText
 from restante.storage import migrate
 from restante.storage.diagnostics import check_connection
 from restante.storage.upgrade import JOURNAL_TABLE, Journal, exclusive_transaction
@@ -40,6 +42,17 @@ def compare_type(_context: Any, _found: Any, _column: Any, found: Any, wanted: A
     if isinstance(wanted, sa.Float) and isinstance(found, sa.DOUBLE):
         return False  # MySQL reports FLOAT(53) as DOUBLE.
     return None
+
+
+def render_item(kind: str, item: Any, autogen: Any) -> str | Literal[False]:
+    """Write a converted column with its stored type, because migrations import no product code."""
+    if kind == "type" and isinstance(item, ConvertedText):
+        on_mysql = item.stored.dialect_impl(mysql.dialect())
+        if getattr(on_mysql, "charset", None) is None:
+            return f"sa.{item.stored!r}"
+        autogen.imports.add("from sqlalchemy.dialects import mysql")
+        return f"sa.{item.stored!r}.with_variant(mysql.{on_mysql!r}, 'mysql', 'mariadb')"
+    return False
 
 
 def prepare_revision(_context: Any, _revision: Any, scripts: list[Any]) -> None:
@@ -68,6 +81,7 @@ def run(connection: sa.Connection) -> None:
         version_table=migrate.VERSION_TABLE,
         include_name=include_name,
         compare_type=compare_type,
+        render_item=render_item,
         compare_server_default=True,
         render_as_batch=connection.dialect.name == "sqlite",
         process_revision_directives=prepare_revision,

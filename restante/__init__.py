@@ -11,7 +11,7 @@ The packages form five layers. A package never imports from a layer above its ow
     Access           auth, accounts, permissions, audit
     Foundation       notifications, egress, storage
 
-Features do not import each other. `sources` are inbound webhooks, and `webhooks` are outbound.
+Features do not import each other. `sources` are webhook sources, and `webhooks` are outbound.
 """
 
 from typing import TYPE_CHECKING

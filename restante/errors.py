@@ -268,7 +268,7 @@ class Overloaded(RestanteError):
     """The database is busy or unavailable. Nothing was changed. Retry later."""
 
 
-class DatabaseRewound(Overloaded):
+class CommitsLost(Overloaded):
     """The database lost recent changes and is waiting for an administrator. Retry later."""
 
 

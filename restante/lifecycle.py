@@ -138,7 +138,7 @@ RECIPIENT_REMOVED = "recipient_removed"
 
 
 class LockedEvent(NamedTuple):
-    """An event as it was when it was locked. `storage.tables.inbox` describes the columns.
+    """An event as it was when it was locked. `models.inbox` describes the columns.
 
     `read_at` is the database's time at the start of the statement, before any wait for the lock.
     A scheduled event has the sequence number 0, and has not joined its ordering key yet.

@@ -491,4 +491,4 @@ def is_loopback(host: str) -> bool:
 def warn_about_unknown_variables() -> None:
     """Log each `RESTANTE_*` variable that is not a setting, because it is probably misspelt."""
     for _, message in find_unknown_variables(os.environ, Settings.model_fields):
-        logging.getLogger("restante.start").warning(message, extra={"verb": "unknown_setting"})
+        logging.getLogger("restante.start").warning(message, extra={"tag": "unknown_setting"})

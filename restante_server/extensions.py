@@ -48,7 +48,7 @@ from restante.egress.connection import (
     PooledResolver,
     create_tls_context,
 )
-from restante.inbox.publishing.reachability import ReachabilityCache
+from restante.inbox.publishing.presence import PresenceCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.models import Model
@@ -144,7 +144,7 @@ class AppState:
         denials: Writes denied requests to the audit log.
         audit_repeats: Summarizes repeated audit entries.
         hub: Delivers notifications to the subscribers in this process.
-        streams: The open SSE streams of agents (doorbells) and of A2A tasks.
+        streams: The open SSE streams of agents and of A2A tasks.
         presence: The agents seen since the last write to the database.
         counters: Event counts that have not been added to the tenants' history yet.
         scheduler: Shares the process fairly between tenants.
@@ -154,7 +154,7 @@ class AppState:
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
         webhook_keys: The keys that sign test deliveries.
-        source_refusals: Counts the inbound webhook deliveries that were refused.
+        source_refusals: Counts the webhook source deliveries that were refused.
         tracer_provider: The OpenTelemetry provider, or None if tracing is off.
     """
 
@@ -172,7 +172,7 @@ class AppState:
     hub: Hub
     streams: OpenStreams
     presence: PresenceBuffer
-    reachability: ReachabilityCache
+    presence_cache: PresenceCache
     metrics: Metrics
     counters: CounterBuffer
     group_committer: GroupCommitter
@@ -228,7 +228,7 @@ def install(app: Flask, settings: Settings) -> AppState:
             hub, limit=settings.max_streams, heartbeat_seconds=settings.heartbeat_seconds
         ),
         presence=PresenceBuffer(),
-        reachability=ReachabilityCache(),
+        presence_cache=PresenceCache(),
         metrics=metrics,
         counters=counters,
         group_committer=GroupCommitter(database, _yield_until_idle, join_group, leave_queue),

@@ -2,9 +2,9 @@
 
 Code logs with the standard `logging` module, so the engine does not depend on structlog:
 
-    log.warning("The job failed.", extra={"verb": "service_failed", "times": 3})
+    log.warning("The job failed.", extra={"tag": "service_failed", "times": 3})
 
-`verb` is the stable name to search for. Pass ids as fields, and never pass payloads or secrets.
+`tag` is the stable name to search for. Pass ids as fields, and never pass payloads or secrets.
 If `logging` reserves a field's name, add an underscore: `name_` is written as `name`.
 """
 
@@ -57,9 +57,9 @@ def make_formatter(log_format: LogFormat) -> logging.Formatter:
 
 
 def _collect_fields(logger: logging.Logger, method: str, entry: EventDict) -> EventDict:
-    """Add the record's fields. Records of other libraries have no `verb`, and their extras are dropped."""
+    """Add the record's fields. Records of other libraries have no `tag`, and their extras are dropped."""
     record = entry["_record"]
-    extra = _add_extra(logger, method, {"_record": record}) if hasattr(record, "verb") else {}
+    extra = _add_extra(logger, method, {"_record": record}) if hasattr(record, "tag") else {}
     entry["fields"] = {
         name.removesuffix("_"): value
         for name, value in extra.items()
@@ -81,24 +81,24 @@ def _redact(_logger: logging.Logger, _method: str, entry: EventDict) -> EventDic
 
 
 def _to_text(logger: logging.Logger, method: str, entry: EventDict) -> str:
-    """Render `time LEVEL logger verb key=value - message`, followed by any traceback."""
+    """Render `time LEVEL logger tag key=value - message`, followed by any traceback."""
     record, fields = entry["_record"], entry["fields"]
     parts = [_time_formatter.formatTime(record), record.levelname, record.name]
-    if "verb" in fields:
-        parts += [fields.pop("verb"), _render_pairs(logger, method, fields), "-"]
+    if "tag" in fields:
+        parts += [fields.pop("tag"), _render_pairs(logger, method, fields), "-"]
     line = " ".join(filter(None, [*parts, entry["event"].replace("\n", "\n  ")]))
     return escape_unprintable(f"{line}\n{entry['traceback']}".rstrip("\n"), keep="\n")
 
 
 def _to_json(logger: logging.Logger, method: str, entry: EventDict) -> str:
-    """Render one object with `at`, `level`, `logger`, `message`, `verb` and the record's fields."""
+    """Render one object with `at`, `level`, `logger`, `message`, `tag` and the record's fields."""
     record = entry["_record"]
     line = {
         "at": _time_formatter.formatTime(record, "%Y-%m-%dT%H:%M:%S%z"),
         "level": record.levelname,
         "logger": record.name,
         "message": entry["event"],
-        "verb": None,
+        "tag": None,
         **entry["fields"],
     }
     if entry["traceback"]:

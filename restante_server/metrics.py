@@ -97,7 +97,7 @@ COUNTERS = {
         "callback_attempts_total", "Webhook delivery attempts, by outcome.", "outcome"
     ),
     EngineMetric.SOURCE_DELIVERY: _counter(
-        "source_deliveries_total", "Inbound webhook deliveries, by outcome.", "outcome"
+        "source_deliveries_total", "Webhook source deliveries, by outcome.", "outcome"
     ),
 }
 for _metric, _values in {
@@ -160,8 +160,8 @@ for _value in ("normal", "urgent", "liveness", "large", "memory", "connection"):
     QUEUE_SECONDS.labels(_value)
     QUEUE_TIMEOUTS.labels(_value)
 STREAMS = _gauge("streams_open", "Open server-sent event streams.", multiprocess_mode="livesum")
-DATABASE_REWOUND = _gauge(
-    "database_rewound",
+COMMITS_LOST = _gauge(
+    "commits_lost",
     "1 while requests are refused because the database has lost commits, otherwise 0.",
     multiprocess_mode="livemax",
 )

@@ -20,6 +20,6 @@ def check_environment() -> None:
     ]:
         del os.environ[name]  # The specification treats these as unset, but the SDK does not.
     if is_tracing_configured(os.environ) and not is_exporter_installed():
-        log.warning(MISSING_EXPORTER, extra={"verb": "tracing_off"})
+        log.warning(MISSING_EXPORTER, extra={"tag": "tracing_off"})
     if error := find_tracing_error(os.environ):
         raise SettingsError(error)

@@ -205,7 +205,7 @@ class AgentInbox:
         self.run(lambda session: session.execute(statement))
 
     def removing(self) -> Callable[[Session], object]:
-        """Return the work that removes the agent. A triage job then cancels its events."""
+        """Return the work that removes the agent. A bulk job then cancels its events."""
         admin, removed = self.tenant.admin, ClientStatus.REMOVED
         return lambda s: set_status(s, admin, PrincipalKind.AGENT, self.agent.public_id, removed)
 

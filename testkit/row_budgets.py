@@ -175,9 +175,7 @@ def states(large: Large) -> Iterator[Guard]:
     counts = partial(count_finished, agent=overview.agent)
     yield Guard("finished events", counts, LOOK + 2 * INBOX_COUNT_CAP, sorts=True)
     for status in (None, *Status):
-        work = partial(
-            list_events, administrator=who, agent=overview.agent, status=status, limit=25
-        )
+        work = partial(list_events, admin=who, agent=overview.agent, status=status, limit=25)
         # Pending events are read and sorted. The newest completed event lies behind them.
         scanned = {None: 2, Status.PENDING: 2, Status.COMPLETED: 1}.get(
             status, 0
@@ -194,11 +192,11 @@ def tables(large: Large) -> Iterator[Guard]:
     grouped = 2 * (large.amounts.pending + large.amounts.scheduled)
     yield Guard("depths", lambda s: measure_tenant(s, inbox.tenant.id), LOOK + grouped, sorts=True)
     for by in InboxSort:
-        work = partial(list_inboxes, administrator=who, limit=25, sort_by=by)
+        work = partial(list_inboxes, admin=who, limit=25, sort_by=by)
         rows = counted if by in (InboxSort.NAME, InboxSort.SEEN) else counted + grouped
         yield Guard(f"inboxes by {by}", work, rows, sorts=True)
     lines = inbox.run(lambda s: list_inboxes(s, who, limit=25)).items
-    heads = partial(list_stalled_events, administrator=who, overviews=lines)
+    heads = partial(list_stalled_events, admin=who, overviews=lines)
     yield Guard("leases that nobody took up", heads, 8 * SCAN_LIMIT, sorts=True)
 
 

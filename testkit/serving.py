@@ -68,7 +68,7 @@ def copy_sqlite_template(database_url: str) -> None:
     shutil.copy(_migrate_sqlite_template(), file)
     with closing(sqlite3.connect(file)) as connection, connection:
         connection.execute(
-            "UPDATE restante_incarnation SET incarnation_id = ?, started_at = ?",
+            "UPDATE restante_database_epoch SET epoch_id = ?, started_at = ?",
             (secrets.token_hex(16), process_now()),
         )
 

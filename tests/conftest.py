@@ -18,7 +18,7 @@ from sqlalchemy import Engine
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.logs import make_formatter
@@ -300,7 +300,7 @@ def migrated_on(worker_folder: Path, worker_name: str) -> Callable[[str], str]:
         engine = make_engine(databases[kind])
         empty_tables(engine)
         # The migration creates this row. Without it, processes that start together each add one.
-        Database(engine).run(incarnation.begin)
+        Database(engine).run(epochs.begin)
         engine.dispose()
         return databases[kind]
 

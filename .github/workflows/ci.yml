@@ -132,4 +132,4 @@ jobs:
           mkdir node_modules
           cp -r ../../../sdk/js node_modules/restante-agent
           PACKAGE_URL="file:///$(pwd -W)/node_modules/restante-agent/" \
-            node --test {agent,ask,auth,client,doorbell,leases,settle,state,sync}.test.mjs
+            node --test {agent,ask,auth,client,stream,leases,settle,state,sync}.test.mjs

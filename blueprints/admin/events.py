@@ -16,7 +16,7 @@ from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
-from restante.bulk.jobs import TriageAction, TriageRequest
+from restante.bulk.jobs import BulkAction, BulkRequest
 from restante.bulk.waiting_events import WaitingFilter
 from restante.errors import RepublishRefused, ValidationFailed
 from restante.ids import Prefix, decode_id
@@ -77,7 +77,7 @@ class CancelFilter(RequestModel):
     recipient: AgentAddress | None = Field(None, description="The name or ID of an agent.")
     producer: AgentAddress | None = Field(
         None,
-        description="The name or ID of the agent, service or inbound webhook that published them.",
+        description="The name or ID of the agent, service or webhook source that published them.",
     )
     project: Slug | None = Field(None, description="A project slug.")
     type: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
@@ -137,5 +137,5 @@ def cancel_events(
 ) -> ApiResponse[jobs.Job]:
     """Start a job that cancels pending and scheduled events."""
     chosen = WaitingFilter(**body.filter.model_dump())
-    request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=body.reason or "")
+    request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or "")
     return jobs.start_or_preview_job(session, call, request, dry_run=body.dry_run)

@@ -133,7 +133,7 @@ def describe_job(job: jobs.TriageJob) -> Job:
 
 
 def start_or_preview_job(
-    session: Session, call: ApiRequest, job_request: jobs.TriageRequest, *, dry_run: bool
+    session: Session, call: ApiRequest, job_request: jobs.BulkRequest, *, dry_run: bool
 ) -> ApiResponse[Job]:
     """Start the job, or only count for a dry run. A retry with the same key returns the same job."""
     if dry_run:

@@ -22,7 +22,7 @@ from blueprints.api_common.endpoint import Router
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id
-from restante.bulk.jobs import TriageAction, TriageRequest
+from restante.bulk.jobs import BulkAction, BulkRequest
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.permissions.principal import Principal
@@ -228,14 +228,14 @@ class TriageFields(fields.RequestModel):
         return self
 
     def to_job_request(
-        self, session: Session, action: TriageAction, principal: Principal, **options: Any
-    ) -> TriageRequest:
+        self, session: Session, action: BulkAction, principal: Principal, **options: Any
+    ) -> BulkRequest:
         """Convert the body to a job request. `options` are the fields that only some actions take."""
         if self.filter is not None:
             selection: Any = self.filter.to_filter(session, principal)
         else:
             selection = [decode_id(Prefix.EVENT, event_id) for event_id in self.event_ids or ()]
-        return TriageRequest(
+        return BulkRequest(
             action=action,
             chosen=selection,
             reason=self.reason or "",
@@ -314,10 +314,10 @@ def redrive_events(
     session: Session, call: ApiRequest, body: RedriveRequest
 ) -> ApiResponse[jobs.Job]:
     """Start a job that returns events to their inboxes or publishes a corrected copy."""
-    action, options = TriageAction.REDRIVE, dict[str, Any](canary=body.canary)
+    action, options = BulkAction.REDRIVE, dict[str, Any](canary=body.canary)
     if body.amend is not None:
         payload = check_payload_size(body.amend.payload.text, "/amend/payload")
-        action, options = TriageAction.AMEND, {"amended_payload": payload}
+        action, options = BulkAction.AMEND, {"amended_payload": payload}
     job_request = body.to_job_request(session, action, call.principal, **options)
     return jobs.start_or_preview_job(session, call, job_request, dry_run=body.dry_run)
 
@@ -343,5 +343,5 @@ def discard_events(
     session: Session, call: ApiRequest, body: DiscardRequest
 ) -> ApiResponse[jobs.Job]:
     """Start a job that cancels quarantined events."""
-    job_request = body.to_job_request(session, TriageAction.DISCARD, call.principal)
+    job_request = body.to_job_request(session, BulkAction.DISCARD, call.principal)
     return jobs.start_or_preview_job(session, call, job_request, dry_run=body.dry_run)

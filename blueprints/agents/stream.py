@@ -1,4 +1,4 @@
-"""The doorbell: a server-sent event (SSE) stream that tells an agent when its inbox changes.
+"""A server-sent event (SSE) stream that tells an agent when its inbox changes.
 
 The stream never carries the events themselves. An open stream costs only a greenlet, a socket and a
 flag. The request context and the transaction have ended by the first frame, so do not use

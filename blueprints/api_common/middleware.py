@@ -90,7 +90,7 @@ def _add_cors_headers(response: Response) -> Response:
         log.warning(
             "Could not load the allowed origins, so the response has no CORS headers.",
             extra={
-                "verb": "origin_unknown",
+                "tag": "origin_unknown",
                 "request_id": request_id(http_request),
                 "cause": type(error).__name__,
             },
@@ -163,7 +163,7 @@ def _log_request(response: Response) -> Response:
     request_log.info(
         "Handled a request.",
         extra={
-            "verb": "request",
+            "tag": "request",
             "method": request.method,
             "route": get_route(request) or "-",
             "status": response.status_code,

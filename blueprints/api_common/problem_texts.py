@@ -99,9 +99,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Ask a tenant administrator for a role that has the permission.",
     ),
     "webhook-signature-invalid": ProblemText(
-        "A delivery to an inbound webhook has no valid signature, or its signed timestamp is more than 5 "
+        "A delivery to a webhook source has no valid signature, or its signed timestamp is more than 5 "
         "minutes from the server's time. No event was published.",
-        "Check that the inbound webhook has the provider's scheme and its current signing secret, and that "
+        "Check that the webhook source has the provider's scheme and its current signing secret, and that "
         "no proxy changes the body. Then redeliver the webhook.",
     ),
     "protocol-disabled": ProblemText(
@@ -265,7 +265,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Then retry.",
     ),
     "limit-reached": ProblemText(
-        "The maximum number of agents, services, projects, rooms, schedules, inbound webhooks or "
+        "The maximum number of agents, services, projects, rooms, schedules, webhook sources or "
         "memory keys already exists. `kind` says which, and `limit` is the maximum.",
         "Delete an object of this kind, or use an existing one. The limit cannot be raised.",
         {"kind": "schedules", "limit": 1_000},

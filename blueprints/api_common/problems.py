@@ -318,7 +318,7 @@ def _handle_unexpected_error(error: Exception) -> Response:
         log.warning(
             "The request failed because the database is unavailable.",
             extra={
-                "verb": "request_failed",
+                "tag": "request_failed",
                 "request_id": request_id(request),
                 "cause": "database_refused",
             },
@@ -332,7 +332,7 @@ def log_unexpected_error(error: Exception) -> None:
     """Log the error that made the current request fail, with its traceback."""
     log.error(
         "The request failed with an unexpected error.",
-        extra={"verb": "request_failed", "request_id": request_id(request)},
+        extra={"tag": "request_failed", "request_id": request_id(request)},
         exc_info=error,
     )
 

@@ -51,11 +51,11 @@ _PAGES = {
     Prefix.AGENT: _Page("Agents", "inboxes.show", "agent_id"),
     Prefix.SERVICE: _Page("Services", "services.show", "service_id", Permission.AGENTS_READ),
     Prefix.PROJECT: _Page("Projects", "projects.show", "slug", Permission.AGENTS_READ),
-    Prefix.SOURCE: _Page("Inbound webhooks", "sources.show", "source_id", Permission.SOURCES_READ),
+    Prefix.SOURCE: _Page("Webhook sources", "sources.show", "source_id", Permission.SOURCES_READ),
     Prefix.SCHEDULE: _Page("Schedules", "schedules.show", "schedule_id", Permission.SCHEDULES_READ),
     Prefix.MEMBER: _Page("Members", "members.show", "member_id", Permission.MEMBERS_READ),
     Prefix.CALLBACK: _Page(
-        "Outbound webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ
+        "Webhook callbacks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ
     ),
     Prefix.ATTEMPT: _Page(
         "Webhook deliveries", "callback_attempts.show", "attempt_id", Permission.CALLBACKS_READ

@@ -44,7 +44,7 @@ class DirectoryEntry(ResponseModel):
     projects: list[str] = Field(
         description="The projects in which you may publish to the agent, in alphabetical order."
     )
-    reachability: Presence
+    presence: Presence
 
 
 class Directory(ResponseModel):
@@ -72,7 +72,7 @@ class Directory(ResponseModel):
                     "description": "Reviews pull requests.",
                     "capabilities": ["review"],
                     "projects": ["main"],
-                    "reachability": {"mode": "stream", "last_seen_at": schemas.LATER},
+                    "presence": {"mode": "stream", "last_seen_at": schemas.LATER},
                 }
             ],
             "next_page_token": None,

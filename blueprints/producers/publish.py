@@ -42,8 +42,8 @@ from restante.accounts.names import resolve_agent_id
 from restante.ids import Prefix, decode_id, parse_id
 from restante.inbox.cancel import cancel
 from restante.inbox.publishing import requests
+from restante.inbox.publishing.presence import MAX_RECIPIENTS_WITH_PRESENCE
 from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
 from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
 from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.inbox.waiting import NoOutcome
@@ -73,7 +73,7 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
     "recipient_id": schemas.AGENT_ID,
     "sequence_number": 1045,
     "status": "pending",
-    "reachability": {"mode": "away", "last_seen_at": None, "pending": 1},
+    "presence": {"mode": "away", "last_seen_at": None, "pending": 1},
 }
 
 blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
@@ -92,7 +92,7 @@ class Presence(ResponseModel):
     last_seen_at: UtcTimestamp | None
 
 
-class Reachability(Presence):
+class RecipientPresence(Presence):
     """The recipient's current connection and backlog."""
 
     pending: int = Field(
@@ -120,7 +120,7 @@ class PublishedEvent(ResponseModel):
         description="Present if you had already published this event with the same "
         "`idempotency_key`.",
     )
-    reachability: Reachability | None = Field(
+    presence: RecipientPresence | None = Field(
         default=None,
         description="The recipient's connection and backlog. Included if the request has at most "
         "10 recipients.",
@@ -176,13 +176,13 @@ def _estimate_size(message: AgentPublication) -> int:
 def _publish(
     session: Session, group: Sequence[requests.PublishRequest]
 ) -> list[requests.PublishOutcome]:
-    """Publish a group of requests, and add each recipient's reachability to their events."""
+    """Publish a group of requests, and add each recipient's presence to their events."""
     outcomes = requests.publish_requests(session, group)
     events = [
         event
         for outcome in outcomes
         if isinstance(outcome, requests.PublishResult)
-        and len({e["recipient_id"] for e in outcome.events}) <= MAX_RECIPIENTS_WITH_REACHABILITY
+        and len({e["recipient_id"] for e in outcome.events}) <= MAX_RECIPIENTS_WITH_PRESENCE
         for event in outcome.events
     ]
     heads: dict[str, int] = {}
@@ -191,9 +191,9 @@ def _publish(
         heads[public_id] = max(heads.get(public_id, 0), event["sequence_number"] or 0)
     raw_ids = {public_id: decode_id(Prefix.AGENT, public_id) or b"" for public_id in heads}
     run_before_commit(session)  # The notifications then share the next query's round trip.
-    reachability = app_state().reachability.get(session, {raw_ids[p]: heads[p] for p in heads})
+    presence = app_state().presence_cache.get(session, {raw_ids[p]: heads[p] for p in heads})
     for event in events:
-        event["reachability"] = reachability[raw_ids[event["recipient_id"]]]
+        event["presence"] = presence[raw_ids[event["recipient_id"]]]
     return outcomes
 
 

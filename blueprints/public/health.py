@@ -9,7 +9,7 @@ from orjson import dumps
 from sqlalchemy.orm import Session
 
 from blueprints.api_common.auth import public, requires
-from restante.errors import DatabaseRewound, RestanteError
+from restante.errors import CommitsLost, RestanteError
 from restante.inbox.timers import oldest_due
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
@@ -40,8 +40,8 @@ def ready() -> Response:
         return _json_response({"status": "draining"}, 503)
     try:
         writable, lag = state.database.run(lambda s: (is_writable(s), _lag_seconds(s)))
-    except DatabaseRewound:
-        return _json_response({"status": "database_rewound"}, 503)
+    except CommitsLost:
+        return _json_response({"status": "commits_lost"}, 503)
     except (RestanteError, OSError) as error:
         is_read_only = classify(error.__cause__) is Refusal.READ_ONLY
         return _json_response({"status": "read_only" if is_read_only else "no_database"}, 503)

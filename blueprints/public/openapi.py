@@ -215,8 +215,8 @@ _TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.GRANTS_WRITE: "Change grants.",
     TenantScope.CALLBACKS_READ: "Read the webhooks of all agents.",
     TenantScope.CALLBACKS_WRITE: "Approve, reject, suspend and resume webhooks.",
-    TenantScope.SOURCES_READ: "Read inbound webhooks and their delivery counts.",
-    TenantScope.SOURCES_WRITE: "Create, change and delete inbound webhooks.",
+    TenantScope.SOURCES_READ: "Read webhook sources and their delivery counts.",
+    TenantScope.SOURCES_WRITE: "Create, change and delete webhook sources.",
     TenantScope.QUARANTINE_READ: "Read quarantined events.",
     TenantScope.QUARANTINE_WRITE: "Redrive and discard quarantined events.",
     TenantScope.EVENTS_READ: "Read the receipts of all events in the tenant.",
@@ -228,7 +228,7 @@ _TENANT_SCOPE_DESCRIPTIONS = {
 }
 
 SCOPES: dict[str, str] = {
-    **{f"agent:<project>:{verb}": text for verb, text in _ACTION_DESCRIPTIONS.items()},
+    **{f"agent:<project>:{action}": text for action, text in _ACTION_DESCRIPTIONS.items()},
     **{scope.value: text for scope, text in _TENANT_SCOPE_DESCRIPTIONS.items()},
 }
 
@@ -540,7 +540,7 @@ _PATH_PARAMETERS = {
     "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
     "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
     "callback_id": ("The webhook's ID.", CALLBACK_ID),
-    "source_id": ("The inbound webhook's ID.", SOURCE_ID),
+    "source_id": ("The webhook source's ID.", SOURCE_ID),
     "job_id": ("The job's ID.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
     "service_id": ("The service's ID.", SERVICE_ID),
 }

@@ -49,13 +49,13 @@ groups:
           summary: "Many requests are failing."
           description: "{{ $value | humanizePercentage }} of requests failed with a 5xx status in the last 5 minutes. Check the database and the server log."
           runbook: docs/how-to/respond-to-alerts.md#restanteerrors
-      - alert: RestanteDatabaseRewound
-        expr: max(database_rewound{job="restante"}) > 0
+      - alert: RestanteCommitsLost
+        expr: max(commits_lost{job="restante"}) > 0
         labels: {severity: page}
         annotations:
           summary: "The database has lost commits."
           description: "Restante answers 503 until `restante db restored` has run. Check that the right server is the primary, then run the command."
-          runbook: docs/how-to/respond-to-alerts.md#restantedatabaserewound
+          runbook: docs/how-to/respond-to-alerts.md#restantecommitslost
       - alert: RestanteMaintenanceBehind
         expr: max(oldest_expired_lease_age_seconds{job="restante"}) > 30
         for: 2m

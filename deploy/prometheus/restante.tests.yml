@@ -13,7 +13,7 @@ tests:
       - {series: 'http_request_seconds_bucket{job="restante",route="/r",le="+Inf"}', values: "0+600x60"}
       - {series: 'oldest_expired_lease_age_seconds{job="restante"}', values: "1x60"}
       - {series: 'sample_age_seconds{job="restante"}', values: "14x60"}
-      - {series: 'database_rewound{job="restante"}', values: "0x60"}
+      - {series: 'commits_lost{job="restante"}', values: "0x60"}
       - {series: 'oldest_pending_age_seconds{job="restante"}', values: "60x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1"}', values: "5000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="rest"}', values: "900000x60"}
@@ -28,7 +28,7 @@ tests:
     alert_rule_test: &none
       - {eval_time: 50m, alertname: RestanteDown}
       - {eval_time: 50m, alertname: RestanteErrors}
-      - {eval_time: 50m, alertname: RestanteDatabaseRewound}
+      - {eval_time: 50m, alertname: RestanteCommitsLost}
       - {eval_time: 50m, alertname: RestanteMaintenanceBehind}
       - {eval_time: 50m, alertname: RestanteMetricsStale}
       - {eval_time: 50m, alertname: RestanteSlow}
@@ -68,7 +68,7 @@ tests:
       - {series: 'http_request_seconds_bucket{job="restante",route="/r",le="2.5"}', values: "0+800x60"}
       - {series: 'http_request_seconds_bucket{job="restante",route="/r",le="+Inf"}', values: "0+800x60"}
       - {series: 'oldest_expired_lease_age_seconds{job="restante"}', values: "90x60"}
-      - {series: 'database_rewound{job="restante",instance="b:8000"}', values: "1x60"}
+      - {series: 'commits_lost{job="restante",instance="b:8000"}', values: "1x60"}
       - {series: 'sample_age_seconds{job="restante",instance="a:8000"}', values: "660x60"}
       - {series: 'oldest_pending_age_seconds{job="restante",instance="a:8000"}', values: "172800x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="a:8000"}', values: "90000x60"}
@@ -98,13 +98,13 @@ tests:
               description: "25% of requests failed with a 5xx status in the last 5 minutes. Check the database and the server log."
               runbook: docs/how-to/respond-to-alerts.md#restanteerrors
       - eval_time: 50m
-        alertname: RestanteDatabaseRewound
+        alertname: RestanteCommitsLost
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "The database has lost commits."
               description: "Restante answers 503 until `restante db restored` has run. Check that the right server is the primary, then run the command."
-              runbook: docs/how-to/respond-to-alerts.md#restantedatabaserewound
+              runbook: docs/how-to/respond-to-alerts.md#restantecommitslost
       - eval_time: 50m
         alertname: RestanteMaintenanceBehind
         exp_alerts:

@@ -249,22 +249,22 @@ def list_agent_grants(
     token: str | None = None,
     name_part: str = "",
     project: str | None = None,
-    verb: ScopeAction | None = None,
+    action: ScopeAction | None = None,
 ) -> Page[AgentGrants]:
     """Return a page of agents with their grants, ordered by name.
 
-    Removed agents are left out. The `project` and `verb` filters also match grants for `*`.
+    Removed agents are left out. The `project` and `action` filters also match grants for `*`.
 
     Args:
         name_part: Return only agents whose name contains this text, in any case.
         project: Return only agents with a grant in this project.
-        verb: Return only agents that are granted this action.
+        action: Return only agents that are granted this action.
 
     Raises:
         PageTokenInvalid: `token` does not belong to this query.
     """
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
-    list_key = ("granted", admin.tenant_id.hex(), name_part, project or "", verb or "")
+    list_key = ("granted", admin.tenant_id.hex(), name_part, project or "", action or "")
     query = select(Client.principal_id, Client.name, Client.status).where(
         Client.tenant_id == admin.tenant_id,
         Client.kind == PrincipalKind.AGENT.value,
@@ -272,9 +272,9 @@ def list_agent_grants(
     )
     if name_part:
         query = query.where(contains_text(Client.name, name_part))
-    if project or verb:
+    if project or action:
         slugs = [project] if project else list(load_projects(session, admin.tenant_id))
-        query = query.where(has_grant(slugs, [verb] if verb else list(ScopeAction)))
+        query = query.where(has_grant(slugs, [action] if action else list(ScopeAction)))
         query = query.with_hint(Client, NAME_INDEX_HINT, "mysql")
     page = fetch_page(session, query, list_key, by=Client.name, limit=limit, token=token)
     grants = load_grants_by_principal(session, [row.principal_id for row in page.items])
@@ -304,9 +304,11 @@ def load_grants_by_principal(
     return {id_: parse_scopes(grants[id_]) for id_ in ids}
 
 
-def has_grant(slugs: Iterable[str], verbs: Sequence[ScopeAction]) -> ColumnElement[bool]:
+def has_grant(slugs: Iterable[str], actions: Sequence[ScopeAction]) -> ColumnElement[bool]:
     """Build the condition that a `principal` has one of the actions in one of the projects or in `*`."""
-    scopes = [str(ProjectScope(slug, verb)) for slug in (*slugs, ALL_PROJECTS) for verb in verbs]
+    scopes = [
+        str(ProjectScope(slug, action)) for slug in (*slugs, ALL_PROJECTS) for action in actions
+    ]
     grant = (
         select(GrantedScope.principal_id)
         .with_hint(GrantedScope, "FORCE INDEX (PRIMARY)", "mysql")

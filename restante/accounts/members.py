@@ -321,7 +321,7 @@ class AdminCaller:
         """Build an administrator from a member. Raises PermissionDenied for a platform member."""
         if member.tenant_id is None:
             raise roles.PermissionDenied
-        return cls(member.tenant_id, audit, role=operator.role, sudo=sudo)
+        return cls(member.tenant_id, audit, role=member.role, sudo=sudo)
 
     def require(self, *permissions: roles.Permission) -> None:
         """Require at least one of the permissions.

@@ -34,7 +34,6 @@ class Action(StrEnum):
     AGENT_PAUSE = "agent.pause"
     AGENT_RESUME = "agent.resume"
     SERVICE_CREATE = "service.create"
-    SERVICE_UPDATE = "service.update"
     SERVICE_DISABLE = "service.disable"
     SERVICE_ENABLE = "service.enable"
     SERVICE_REMOVE = "service.remove"

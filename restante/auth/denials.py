@@ -64,7 +64,7 @@ class DenialRecorder:
             log.warning(
                 "Could not write a denied request to the audit log.",
                 extra={
-                    "verb": "refusal_not_audited",
+                    "tag": "refusal_not_audited",
                     "request_id": denial.audit.request_id,
                     "cause": type(error).__name__,
                 },

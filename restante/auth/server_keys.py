@@ -154,7 +154,7 @@ def encryption_purpose(purpose: str) -> str:
 
 def lock_keys(session: Session) -> None:
     """Take the lock that serialises changes to server keys, until the transaction ends."""
-    session.execute(select(DatabaseEpoch.incarnation_id).with_for_update())
+    session.execute(select(DatabaseEpoch.epoch_id).with_for_update())
 
 
 def list_server_keys(

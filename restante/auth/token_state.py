@@ -129,7 +129,7 @@ class Snapshot:
     Attributes:
         now: The database's clock as Unix time, or None if no token has an account.
         projects_revisions: The `projects_revision` of each token's tenant, by credential id.
-        signing_keys: The start of the database's incarnation, by the id of each live signing key.
+        signing_keys: The start of the database's epoch, by the id of each live signing key.
     """
 
     __slots__ = ("_accounts", "_grants", "_rows", "now", "projects_revisions", "signing_keys")

@@ -1,4 +1,4 @@
-"""Create, preview, list and cancel triage jobs, which act on many events.
+"""Create, preview, list and cancel bulk jobs, which act on many events.
 
 A job covers only the events that it selected when it was created, and `runner` executes it. The
 exceptions are the jobs that cancel a removed agent's events or erase its data, which search as they go.
@@ -22,7 +22,7 @@ from restante.audit.entries import Action, AuditOutcome
 from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox.publishing.reachability import get_presences
+from restante.inbox.publishing.presence import get_presences
 from restante.models.accounts import Client
 from restante.models.audit import AuditEntry
 from restante.models.bulk import BulkJob, BulkJobItem
@@ -39,7 +39,7 @@ from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_m
 from restante.storage.pagination import Page, fetch_page
 
 
-class TriageAction(StrEnum):
+class BulkAction(StrEnum):
     """The action that a job applies to each event."""
 
     REDRIVE = "redrive"
@@ -50,7 +50,7 @@ class TriageAction(StrEnum):
 
 
 class JobState(StrEnum):
-    """The state of a triage job."""
+    """The state of a bulk job."""
 
     RUNNING = "running"
     COMPLETED = "completed"
@@ -58,27 +58,27 @@ class JobState(StrEnum):
 
 
 REQUIRED_PERMISSIONS = {
-    TriageAction.REDRIVE: Permission.EVENTS_REDRIVE,
-    TriageAction.AMEND: Permission.EVENTS_REDRIVE,
-    TriageAction.DISCARD: Permission.EVENTS_DISCARD,
-    TriageAction.CANCEL: Permission.EVENTS_CANCEL,
-    TriageAction.ERASE: Permission.DATA_ERASE,
+    BulkAction.REDRIVE: Permission.EVENTS_REDRIVE,
+    BulkAction.AMEND: Permission.EVENTS_REDRIVE,
+    BulkAction.DISCARD: Permission.EVENTS_DISCARD,
+    BulkAction.CANCEL: Permission.EVENTS_CANCEL,
+    BulkAction.ERASE: Permission.DATA_ERASE,
 }
-QUARANTINE_ACTIONS = frozenset(TriageAction) - {TriageAction.CANCEL, TriageAction.ERASE}
+QUARANTINE_ACTIONS = frozenset(BulkAction) - {BulkAction.CANCEL, BulkAction.ERASE}
 """The actions that work on quarantined events."""
 MAX_CANARY_INBOXES = 500
 """The number of inboxes among which a job looks for an online agent to get its canary."""
 _AUDIT_ACTIONS = {
-    TriageAction.REDRIVE: Action.EVENT_REDRIVE,
-    TriageAction.AMEND: Action.EVENT_AMEND,
-    TriageAction.DISCARD: Action.EVENT_DISCARD,
-    TriageAction.CANCEL: Action.EVENT_CANCEL,
+    BulkAction.REDRIVE: Action.EVENT_REDRIVE,
+    BulkAction.AMEND: Action.EVENT_AMEND,
+    BulkAction.DISCARD: Action.EVENT_DISCARD,
+    BulkAction.CANCEL: Action.EVENT_CANCEL,
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TriageRequest:
-    """A request to create or preview a triage job.
+class BulkRequest:
+    """A request to create or preview a bulk job.
 
     Attributes:
         chosen: A filter, or event ids in the order given. None stands for a malformed id.
@@ -88,7 +88,7 @@ class TriageRequest:
         canary: Process one event first, and the rest only after that event is completed.
     """
 
-    action: TriageAction
+    action: BulkAction
     chosen: FailureFilter | WaitingFilter | Sequence[bytes | None]
     reason: str
     force: bool = False
@@ -100,7 +100,7 @@ class TriageRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TriageJob:
-    """A triage job, or the result of a dry run if `job_id` is None. Times are in UTC.
+    """A bulk job, or the result of a dry run if `job_id` is None. Times are in UTC.
 
     Attributes:
         removed: In a dry run, the events that cannot run because their agent was removed.
@@ -116,7 +116,7 @@ class TriageJob:
     """
 
     job_id: bytes | None
-    action: TriageAction
+    action: BulkAction
     state: JobState | None
     reason: str
     matched: int
@@ -163,7 +163,7 @@ class TriageJob:
     @property
     def can_be_stopped(self) -> bool:
         """Whether a member may stop the job. Nothing else would end a removed agent's events."""
-        return self.action is not TriageAction.CANCEL or self.agent_id is None
+        return self.action is not BulkAction.CANCEL or self.agent_id is None
 
     @property
     def continued_as_public_id(self) -> str | None:
@@ -188,7 +188,7 @@ class SelectionChanged(ValidationFailed):
     """The selection has changed since the dry run, so no job was started."""
 
 
-def preview_job(session: Session, admin: AdminCaller, request: TriageRequest) -> TriageJob:
+def preview_job(session: Session, admin: AdminCaller, request: BulkRequest) -> TriageJob:
     """Return what the job would do now, without changing anything (a dry run)."""
     selection = _select_events(session, admin, request)
     event_ids = _eligible_ids(request, selection)
@@ -203,7 +203,7 @@ def preview_job(session: Session, admin: AdminCaller, request: TriageRequest) ->
     )
 
 
-def start_job(session: Session, admin: AdminCaller, request: TriageRequest) -> bytes:
+def start_job(session: Session, admin: AdminCaller, request: BulkRequest) -> bytes:
     """Create a job that is due immediately, and return its id.
 
     Raises:
@@ -220,7 +220,7 @@ def start_job(session: Session, admin: AdminCaller, request: TriageRequest) -> b
             f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
             "dry run and use its count.",
         )
-    canary = request.canary and request.action is TriageAction.REDRIVE
+    canary = request.canary and request.action is BulkAction.REDRIVE
     job_id = insert_job(
         session,
         admin,
@@ -250,7 +250,7 @@ def start_job(session: Session, admin: AdminCaller, request: TriageRequest) -> b
 def insert_job(
     session: Session,
     admin: AdminCaller,
-    action: TriageAction,
+    action: BulkAction,
     reason: str,
     *,
     has_work: bool = True,
@@ -297,7 +297,7 @@ def cancel_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> Tr
             "job_id", "cancels the events of a removed agent and cannot be stopped. Let it finish."
         )
     # A redrive keeps its items, so that it can be continued (see `remaining`).
-    if found.state == JobState.RUNNING and found.action != TriageAction.REDRIVE:
+    if found.state == JobState.RUNNING and found.action != BulkAction.REDRIVE:
         # Lock order: the job's items, then the job, as in the runner.
         session.execute(delete(BulkJobItem).filter_by(job_id=found.job_id))
     ended = change_rows(
@@ -323,10 +323,10 @@ def build_end_values(state: JobState, now: datetime) -> dict[str, Any]:
     return {"state": state, "finished_at": now, "due_at": None}
 
 
-def _select_events(session: Session, admin: AdminCaller, request: TriageRequest) -> TriageSelection:
-    tenant_id, to_run = admin.tenant_id, request.action is not TriageAction.DISCARD
+def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -> TriageSelection:
+    tenant_id, to_run = admin.tenant_id, request.action is not BulkAction.DISCARD
     admin.require(REQUIRED_PERMISSIONS[request.action])
-    if request.action is TriageAction.AMEND:
+    if request.action is BulkAction.AMEND:
         check_may_amend(session, admin)
     if isinstance(request.chosen, WaitingFilter):
         return select_waiting(session, tenant_id, request.chosen)
@@ -334,7 +334,7 @@ def _select_events(session: Session, admin: AdminCaller, request: TriageRequest)
         found = select_by_filter(session, tenant_id, request.chosen, to_run=to_run)
     else:
         found = select_by_ids(session, tenant_id, request.chosen, to_run=to_run)
-        if request.action is TriageAction.AMEND:
+        if request.action is BulkAction.AMEND:
             found.check_amendable()
     return _put_online_first(session, found) if request.canary and to_run else found
 
@@ -352,12 +352,12 @@ def _put_online_first(session: Session, selection: TriageSelection) -> TriageSel
     return replace(selection, events=events)
 
 
-def _eligible_ids(request: TriageRequest, selection: TriageSelection) -> list[bytes]:
-    force = request.force or request.action is TriageAction.DISCARD
+def _eligible_ids(request: BulkRequest, selection: TriageSelection) -> list[bytes]:
+    force = request.force or request.action is BulkAction.DISCARD
     return selection.eligible_ids(force=force)
 
 
-def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
+def _summarize(request: BulkRequest, selection: TriageSelection) -> TriageJob:
     return TriageJob(
         job_id=None,
         action=request.action,
@@ -369,7 +369,7 @@ def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
         capped=selection.capped,
         total=len(_eligible_ids(request, selection)),
         removed=None
-        if request.action in (TriageAction.DISCARD, TriageAction.CANCEL)
+        if request.action in (BulkAction.DISCARD, BulkAction.CANCEL)
         else len(selection.removed),
     )
 

@@ -1,4 +1,4 @@
-"""Report which quarantined events the running triage jobs have yet to process, by cause."""
+"""Report which quarantined events the running bulk jobs have yet to process, by cause."""
 
 from __future__ import annotations
 

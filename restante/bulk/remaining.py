@@ -88,7 +88,7 @@ def continue_job(
     new_id = jobs.insert_job(
         session,
         admin,
-        jobs.TriageAction(job.action),
+        jobs.BulkAction(job.action),
         job.reason,
         forced=job.forced,
         stagger_ms=job.stagger_ms,

@@ -1,4 +1,4 @@
-"""Run triage jobs in small batches, so that locks are brief and a crash loses no work.
+"""Run bulk jobs in small batches, so that locks are brief and a crash loses no work.
 
 A worker leases one job at a time. An event is skipped and counted if it has left the quarantine,
 has failed again since the job was created, or now needs `force`. A job that cancels events skips those
@@ -21,7 +21,7 @@ from sqlalchemy import delete, select, true, update
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import Actor, ActorKind
-from restante.bulk.jobs import JobState, TriageAction, build_end_values
+from restante.bulk.jobs import BulkAction, JobState, build_end_values
 from restante.bulk.remaining import close_resolved_jobs
 from restante.context import context
 from restante.errors import NotFound, RestanteError
@@ -172,9 +172,9 @@ def run_batch(
     job = session.execute(select(BulkJob.__table__).where(BulkJob.job_id == job_id)).first()
     if job is None or job.state != JobState.RUNNING:
         return 0
-    if job.action == TriageAction.ERASE:
+    if job.action == BulkAction.ERASE:
         return _run_scan(session, job, not_null(erase), limit)
-    if job.action == TriageAction.CANCEL and job.agent_id is not None:
+    if job.action == BulkAction.CANCEL and job.agent_id is not None:
         return _run_scan(session, job, _cancel_for_removal, limit)
     if job.canary_id is not None and job.resumed_at is None:
         changes = check_canary(session, job)
@@ -261,7 +261,7 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
     # redrive.
     if recipients := set(session.scalars(recipient_query)):
         lock_inboxes(session, recipients)
-    if job.action == TriageAction.CANCEL:
+    if job.action == BulkAction.CANCEL:
         return list(event_ids)
     query = select(EventFailure.event_id).where(
         EventFailure.event_id.in_(event_ids), was_quarantined_by(session, job.created_at)
@@ -272,7 +272,7 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
 
 def _apply_to_all(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
     """Apply the job's action, and return the ids of the events that were not skipped."""
-    if job.action == TriageAction.CANCEL:
+    if job.action == BulkAction.CANCEL:
         actor = job.actor_id or job.actor_kind
         return cancel.cancel_waiting(session, event_ids, actor=actor, reason=job.reason)
     processed: list[bytes] = []
@@ -286,8 +286,8 @@ def _apply_to_all(session: Session, job: Any, event_ids: Sequence[bytes]) -> lis
 def _apply_action(session: Session, job: Any, event_id: bytes) -> None:
     by = Actor(ActorKind(job.actor_kind), job.actor_id)
     actor = by.label
-    match TriageAction(job.action):
-        case TriageAction.REDRIVE:
+    match BulkAction(job.action):
+        case BulkAction.REDRIVE:
             redrive.redrive(
                 session,
                 job.tenant_id,
@@ -296,9 +296,9 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> None:
                 reason=job.reason,
                 force=job.forced,
             )
-        case TriageAction.DISCARD:
+        case BulkAction.DISCARD:
             redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
-        case TriageAction.AMEND:
+        case BulkAction.AMEND:
             amend.amend(
                 session,
                 job.tenant_id,

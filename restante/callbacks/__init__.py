@@ -1,4 +1,4 @@
-"""Outbound webhooks: register, verify and approve callbacks, and deliver signed requests to them.
+"""Webhook callbacks: register, verify and approve callbacks, and deliver signed requests to them.
 
 Read `callbacks` first for the model and its states. An agent registers a callback (`registration`),
 its receiver passes a challenge (`challenge`, `challenger`), and an administrator approves it
@@ -6,5 +6,5 @@ its receiver passes a challenge (`challenge`, `challenger`), and an administrato
 (`delivery`, `signing`), and records the results (`attempts`, `circuit_breaker`).
 
 Members check a callback with `health` and `diagnostics`, and act on it with `manual`.
-Inbound webhooks are in `restante.sources`.
+Webhook sources are in `restante.sources`.
 """

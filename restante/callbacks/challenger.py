@@ -249,7 +249,7 @@ class Challenger:
         except (EgressRefused, CallFailed) as error:
             log.info(
                 "The webhook URL is not allowed or could not be resolved.",
-                extra={"verb": "callback_verdict", "detail": describe_egress_error(error)},
+                extra={"tag": "callback_verdict", "detail": describe_egress_error(error)},
             )
             self.pad_failure_time(started)
             reason = ChallengeFailure.UNREACHABLE

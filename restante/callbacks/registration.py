@@ -284,8 +284,8 @@ def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Projec
     permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
     if permissions is None:
         return None
-    verbs = (ScopeAction.CLAIM, ScopeAction.READ)
-    readable = {p.slug: p for verb in verbs for p in permissions.agent.allowed_projects(verb)}
+    actions = (ScopeAction.CLAIM, ScopeAction.READ)
+    readable = {p.slug: p for action in actions for p in permissions.agent.allowed_projects(action)}
     slugs = sorted(readable, key=lambda slug: (slug not in (hook.projects or readable), slug))
     return readable[slugs[0]] if slugs else None
 

@@ -133,7 +133,7 @@ class Relay:
             except LeaseEnded:
                 log.info(
                     "The relay stopped delivering because it no longer holds the webhook's lease.",
-                    extra={"verb": "callback_turn_over", "callback": lease.callback.public_id},
+                    extra={"tag": "callback_turn_over", "callback": lease.callback.public_id},
                 )
                 return sent
             if not batch.deliveries:

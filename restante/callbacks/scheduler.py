@@ -112,12 +112,14 @@ class DeliveryPermissions:
 
     def projects(self, mode: CallbackMode, slugs: Collection[str] | None) -> tuple[Project, ...]:
         """Return the projects whose events a callback may receive or be notified of."""
-        verbs = (
+        actions = (
             (ScopeAction.CLAIM,)
             if mode is CallbackMode.DELIVER
             else (ScopeAction.READ, ScopeAction.CLAIM)
         )
-        reachable = {project for verb in verbs for project in self.agent.allowed_projects(verb)}
+        reachable = {
+            project for action in actions for project in self.agent.allowed_projects(action)
+        }
         return tuple(
             project
             for project in self.agent.allowed_projects(ScopeAction.CALLBACK)
@@ -147,9 +149,9 @@ def load_delivery_permissions(
                 row.name,
                 effective_scopes(
                     [
-                        ProjectScope(slug, verb)
+                        ProjectScope(slug, action)
                         for slug in projects[row.tenant_id]
-                        for verb in (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
+                        for action in (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
                     ],
                     grants=grants[row.principal_id],
                     slugs=projects[row.tenant_id].keys(),

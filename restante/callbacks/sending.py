@@ -74,7 +74,7 @@ def send_signed(
         log.info(
             "A webhook delivery failed.",
             extra={
-                "verb": "callback_failed",
+                "tag": "callback_failed",
                 "callback": hook.public_id,
                 "detail": describe_egress_error(error),
             },

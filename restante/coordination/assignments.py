@@ -245,8 +245,8 @@ def may_read(caller: Principal, row: Assignment) -> bool:
         return True
     covered = {
         p.id
-        for verb in (ScopeAction.READ, ScopeAction.PUBLISH)
-        for p in caller.allowed_projects(verb)
+        for action in (ScopeAction.READ, ScopeAction.PUBLISH)
+        for p in caller.allowed_projects(action)
     }
     return row.project_id in covered and caller.public_id in _parties(row)
 

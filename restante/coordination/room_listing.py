@@ -72,7 +72,7 @@ def _build_overviews(
     counts = {result.room_id: result.members for result in members}
     posts = {row.id: Numbering(row.last_number, row.skips) for row in rows}
     is_latest = (
-        (RoomPost.room_id == room_id) & (RoomPost.number == numbering.rewind(0))
+        (RoomPost.room_id == room_id) & (RoomPost.number == numbering.step_back(0))
         for room_id, numbering in posts.items()
     )
     latest = session.execute(select(RoomPost.room_id, RoomPost.created_at).where(or_(*is_latest)))

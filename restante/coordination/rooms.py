@@ -92,16 +92,16 @@ def create_room(
 
 
 def find_room(
-    session: Session, caller: Principal, room_id: bytes | None, verb: ScopeAction
+    session: Session, caller: Principal, room_id: bytes | None, action: ScopeAction
 ) -> Room:
     """Return the room if the caller may read or publish in it, as given. Raise NotFound if not."""
     query = ROOMS.select(models.coordination.Room.project_id).where(
         models.coordination.Room.tenant_id == caller.tenant_id
     )
     row = fetch_one(session, query.where(models.coordination.Room.room_id == room_id))
-    project = _accessible_projects(caller, verb).get(row.project_id)
+    project = _accessible_projects(caller, action).get(row.project_id)
     if project is None or not (
-        _has_tenant_scope(caller, verb) or is_member(session, row.id, caller.id)
+        _has_tenant_scope(caller, action) or is_member(session, row.id, caller.id)
     ):
         raise NotFound
     return ROOMS.build(row, project=project)
@@ -264,11 +264,11 @@ _TENANT_SCOPES = {
 }
 
 
-def _has_tenant_scope(caller: Principal, verb: ScopeAction) -> bool:
-    return caller.has(_TENANT_SCOPES[verb])
+def _has_tenant_scope(caller: Principal, action: ScopeAction) -> bool:
+    return caller.has(_TENANT_SCOPES[action])
 
 
-def _accessible_projects(caller: Principal, verb: ScopeAction) -> dict[bytes, Project]:
-    has_all = _has_tenant_scope(caller, verb)
-    projects = caller.projects.values() if has_all else caller.allowed_projects(verb)
+def _accessible_projects(caller: Principal, action: ScopeAction) -> dict[bytes, Project]:
+    has_all = _has_tenant_scope(caller, action)
+    projects = caller.projects.values() if has_all else caller.allowed_projects(action)
     return {project.id: project for project in projects}

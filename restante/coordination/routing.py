@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.capacity import Backlog, BacklogKind, has_room
-from restante.inbox.publishing.reachability import get_reachabilities
+from restante.inbox.publishing.presence import get_recipient_presences
 from restante.inbox.publishing.recipients import get_inbox_limit
 from restante.inbox.reports import count_follow_ups
 from restante.models.accounts import Client, GrantedScope
@@ -106,7 +106,7 @@ def find_candidates(
     known_ids = [agent_id for agent_id in agent_ids if agent_id in rows]
     if locking and known_ids:
         lock_inboxes(session, known_ids)
-    reachability, unwritten = get_reachabilities(session, known_ids), count_follow_ups(session)
+    presence, unwritten = get_recipient_presences(session, known_ids), count_follow_ups(session)
     unwritten_here = count_follow_ups(session, project_id)
     candidates = []
     for agent_id in agent_ids:
@@ -117,8 +117,8 @@ def find_candidates(
             )
             continue
         # Include the follow-up events that this transaction has not written yet.
-        pending = reachability[agent_id]["pending"] + unwritten[agent_id]
-        bound = row.unsettled_bound if "capped" in reachability[agent_id] else pending
+        pending = presence[agent_id]["pending"] + unwritten[agent_id]
+        bound = row.unsettled_bound if "capped" in presence[agent_id] else pending
         backlog = Backlog(BacklogKind.PENDING, agent_id, project_id)
         limit = get_inbox_limit(session, row.max_pending)
         full = not has_room(
@@ -127,7 +127,7 @@ def find_candidates(
         why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:
             why = "was already tried"
-        candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why))
+        candidates.append(Candidate(agent_id, presence[agent_id]["mode"], pending, why))
     return candidates
 
 

@@ -66,10 +66,10 @@ def require_scopes(
         if not error.scopes:
             raise error
         missing[error.scopes[0]] = None
-    for verb, slugs in ((ScopeAction.MEMORY, memory), (ScopeAction.PUBLISH, publish)):
-        covered = {project.slug for project in agent.allowed_projects(verb)}
+    for action, slugs in ((ScopeAction.MEMORY, memory), (ScopeAction.PUBLISH, publish)):
+        covered = {project.slug for project in agent.allowed_projects(action)}
         missing |= dict.fromkeys(
-            f"agent:{slug}:{verb}" for slug in sorted(slugs) if slug not in covered
+            f"agent:{slug}:{action}" for slug in sorted(slugs) if slug not in covered
         )
     if missing:
         raise engine_errors.InsufficientScope(*missing)

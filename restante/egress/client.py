@@ -346,6 +346,6 @@ def _wrap_unexpected_errors() -> Iterator[None]:
     except Exception as error:
         log.exception(
             "An outbound request failed with an unexpected error.",
-            extra={"verb": "egress_unforeseen", "error": type(error).__name__},
+            extra={"tag": "egress_unforeseen", "error": type(error).__name__},
         )
         raise CallFailed(FailureCause.PROTOCOL, f"unexpected {type(error).__name__}") from error

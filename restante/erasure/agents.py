@@ -1,4 +1,4 @@
-"""Erase a removed agent's data, as a triage job that works in small transactions.
+"""Erase a removed agent's data, as a bulk job that works in small transactions.
 
 The job goes through `_STEPS` in order. Each transaction saves its position with its changes, so an
 interrupted job continues where it stopped. No index leads from a producer to its events, so the job
@@ -19,7 +19,7 @@ from sqlalchemy.orm import QueryableAttribute, Session
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
-from restante.bulk.jobs import JobState, TriageAction, insert_job
+from restante.bulk.jobs import BulkAction, JobState, insert_job
 from restante.bulk.runner import ScanProgress
 from restante.erasure.copies import find_orphaned_notices
 from restante.erasure.events import erase
@@ -73,7 +73,7 @@ def start_agent_erasure(session: Session, admin: AdminCaller, public_id: str, re
         select(BulkJob.job_id).filter_by(
             tenant_id=tenant_id,
             agent_id=agent.id,
-            action=TriageAction.ERASE,
+            action=BulkAction.ERASE,
             state=JobState.RUNNING,
         )
     )
@@ -91,7 +91,7 @@ def start_agent_erasure(session: Session, admin: AdminCaller, public_id: str, re
         job_id = insert_job(
             session,
             admin,
-            TriageAction.ERASE,
+            BulkAction.ERASE,
             reason,
             agent_id=agent.id,
             matched=total,

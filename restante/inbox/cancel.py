@@ -135,7 +135,7 @@ def check_visible(
     event: rows.LocatedEvent,
     tenant_wide: TenantScope,
     *,
-    verbs: tuple[ScopeAction, ...] = (ScopeAction.PUBLISH,),
+    actions: tuple[ScopeAction, ...] = (ScopeAction.PUBLISH,),
 ) -> None:
     """Raise NotFound unless the actor may access an event of its tenant.
 
@@ -147,19 +147,19 @@ def check_visible(
     )
     if tenant_id.scalar() != actor.tenant_id:
         raise NotFound
-    check_producer(actor, event, tenant_wide, verbs)
+    check_producer(actor, event, tenant_wide, actions)
 
 
 def check_producer(
     actor: Principal,
     event: rows.LocatedEvent,
     tenant_wide: TenantScope,
-    verbs: tuple[ScopeAction, ...],
+    actions: tuple[ScopeAction, ...],
 ) -> None:
     """Do the work of `check_visible` for an event that is known to be in the actor's tenant."""
     if actor.has(tenant_wide):
         return
     producer = orjson.loads(event.row.envelope)["producer"]
-    covered = {project.id for verb in verbs for project in actor.allowed_projects(verb)}
+    covered = {project.id for action in actions for project in actor.allowed_projects(action)}
     if producer["id"] != actor.public_id or event.project_id not in covered:
         raise NotFound

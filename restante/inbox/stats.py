@@ -106,7 +106,7 @@ def load_last_claim(
     )
     query = select(func.max(taken_at)).where(
         columns.recipient_id == recipient_id,
-        columns.sequence_number > load_numbering(session, recipient_id).rewind(COUNT_CAP),
+        columns.sequence_number > load_numbering(session, recipient_id).step_back(COUNT_CAP),
         columns.project_id.in_([project.id for project in projects]),
     )
     latest: datetime | None = session.scalar(query)

@@ -2,7 +2,7 @@
 
 The query takes no locks. Each project costs one index range, which stops at the cap on the count.
 This module also validates cursors, suggests the next poll interval and loads the initial state of a
-doorbell stream.
+notification stream.
 """
 
 from __future__ import annotations

@@ -100,7 +100,7 @@ def post_message(
         advice = "It is busy or down." if is_busy else "Check the URL, the format and the token."
         error = f"The receiver responded with {cause}. {advice}"
     fields = {"member": encode_id(Prefix.MEMBER, channel.id), "error": cause}
-    log.info("Could not notify a member.", extra={"verb": "member_not_notified", **fields})
+    log.info("Could not notify a member.", extra={"tag": "member_not_notified", **fields})
     return error
 
 

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     CheckConstraint,
+    ForeignKey,
     Index,
     String,
     Text,
@@ -52,7 +53,7 @@ class Project(Model):
     __tablename__ = "restante_project"
 
     project_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     slug: Mapped[str] = mapped_column(ascii_text(64))
     on_quarantine: Mapped[str] = mapped_column(ascii_text(8), server_default="skip")
     """Whether a quarantined event blocks its ordering key or is skipped."""
@@ -75,7 +76,7 @@ class Client(Model):
     __tablename__ = "restante_principal"
 
     principal_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     kind: Mapped[str] = mapped_column(ascii_text(8))
     """"agent" or "service"."""
     name: Mapped[str] = mapped_column(String(190))

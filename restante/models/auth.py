@@ -6,6 +6,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     CheckConstraint,
+    ForeignKey,
     Index,
     SmallInteger,
     String,
@@ -84,7 +85,7 @@ class Login(Model):
     Revoking it ends the login and its access tokens.
     """
     principal_id: Mapped[bytes] = mapped_column(Id)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     client: Mapped[str] = mapped_column(ascii_text(512))
     """The OAuth client_id that started the login."""
     audience: Mapped[str] = mapped_column(ascii_text(8), server_default="api")

@@ -19,7 +19,7 @@ from restante.models.types import Blob, Id, Number, ascii_text
 class BulkJob(Model):
     """One bulk job and its progress."""
 
-    __tablename__ = "restante_triage_job"
+    __tablename__ = "restante_bulk_job"
 
     job_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     tenant_id: Mapped[bytes] = mapped_column(Id)
@@ -68,7 +68,7 @@ class BulkJob(Model):
     continued_as: Mapped[bytes | None] = mapped_column(Id)
     """The job that took over the remaining events."""
     agent_id: Mapped[bytes | None] = mapped_column(Id)
-    """For a job on a removed agent, which has no rows in triage_item: the agent, and its progress.
+    """For a job on a removed agent, which has no rows in bulk_job_item: the agent, and its progress.
     """
     position: Mapped[str | None] = mapped_column(ascii_text(128))
 
@@ -87,7 +87,7 @@ class BulkJob(Model):
 class BulkJobItem(Model):
     """One event that a job still has to process, or that a stopped redrive did not reach."""
 
-    __tablename__ = "restante_triage_item"
+    __tablename__ = "restante_bulk_job_item"
 
     job_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     ordinal: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)

@@ -1,4 +1,4 @@
-"""Models for outbound webhooks: callbacks, signing secrets, challenges and delivery attempts."""
+"""Models for webhook callbacks: callbacks, signing secrets, challenges and delivery attempts."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     CheckConstraint,
+    ForeignKey,
     Index,
     String,
     Text,
@@ -22,7 +23,7 @@ class Callback(Model):
     __tablename__ = "restante_callback"
 
     callback_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     agent_id: Mapped[bytes] = mapped_column(Id)
     url: Mapped[str] = mapped_column(ascii_text(2048))
     """The normalised URL, exactly as it is called."""

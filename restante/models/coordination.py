@@ -10,6 +10,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     CheckConstraint,
+    ForeignKey,
     Index,
     String,
     Text,
@@ -184,8 +185,10 @@ class Room(Model):
     __tablename__ = "restante_room"
 
     room_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
-    project_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
+    project_id: Mapped[bytes] = mapped_column(
+        Id, ForeignKey("restante_project.project_id"), index=True
+    )
     name: Mapped[str] = mapped_column(String(190))
     created_by: Mapped[str] = mapped_column(ascii_text(64))
     created_at: Mapped[datetime]

@@ -16,13 +16,13 @@ from restante.models.types import Id, Number, ascii_text
 class DatabaseEpoch(Model):
     """The only row identifies this database's history. `restante db restored` starts a new one."""
 
-    __tablename__ = "restante_incarnation"
+    __tablename__ = "restante_database_epoch"
 
-    incarnation_id: Mapped[str] = mapped_column(ascii_text(40), primary_key=True)
+    epoch_id: Mapped[str] = mapped_column(ascii_text(40), primary_key=True)
     started_at: Mapped[datetime]
     checkpoint: Mapped[int] = mapped_column(Number, server_default="0")
     """A counter that only grows. A lower value than last time reveals a restored backup."""
-    rewound_at: Mapped[datetime | None]
+    commits_lost_at: Mapped[datetime | None]
     """When commits were found to be missing. No server uses the database while this is set."""
 
 

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     CheckConstraint,
+    ForeignKey,
     Index,
     String,
     UniqueConstraint,
@@ -22,7 +23,7 @@ class Member(Model):
     __tablename__ = "restante_member"
 
     member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes | None] = mapped_column(Id)
+    tenant_id: Mapped[bytes | None] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     """NULL for a platform administrator."""
     email: Mapped[str] = mapped_column(String(254))
     """In lower case."""
@@ -37,7 +38,6 @@ class Member(Model):
     oidc_subject: Mapped[str | None] = mapped_column(String(255))
     oidc_hash: Mapped[bytes | None] = mapped_column(Hash)
     """The hash of the issuer, a NUL byte and the subject."""
-    invited_by: Mapped[bytes | None] = mapped_column(Id)
     created_at: Mapped[datetime]
     signed_in_at: Mapped[datetime | None]
 
@@ -58,7 +58,9 @@ class MemberChannel(Model):
 
     __tablename__ = "restante_member_channel"
 
-    member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    member_id: Mapped[bytes] = mapped_column(
+        Id, ForeignKey("restante_member.member_id"), primary_key=True
+    )
     format: Mapped[str] = mapped_column(ascii_text(8))
     """"ntfy" or "slack"."""
     destination_encrypted: Mapped[bytes] = mapped_column(Blob)
@@ -88,7 +90,7 @@ class SignInLink(Model):
 
     link_hash: Mapped[bytes] = mapped_column(Hash, primary_key=True)
     purpose: Mapped[str] = mapped_column(ascii_text(8))
-    member_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_member.member_id"))
     issuer_id: Mapped[bytes | None] = mapped_column(Id)
     """The member who created the link in the console.
 
@@ -115,7 +117,7 @@ class Passkey(Model):
     __tablename__ = "restante_passkey"
 
     passkey_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    member_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_member.member_id"))
     name: Mapped[str] = mapped_column(String(64))
     rp_id: Mapped[str] = mapped_column(ascii_text(253))
     """The host name for which the passkey was created. It works for no other."""
@@ -191,7 +193,7 @@ class MemberSession(Model):
     """A public id for session lists."""
     token_hash: Mapped[bytes] = mapped_column(Hash, unique=True)
     """The hash of the session cookie."""
-    member_id: Mapped[bytes] = mapped_column(Id)
+    member_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_member.member_id"))
     method: Mapped[str] = mapped_column(ascii_text(8))
     created_at: Mapped[datetime]
     seen_at: Mapped[datetime]

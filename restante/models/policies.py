@@ -255,7 +255,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     CallbackResponse: Policy(_CALLBACK, Job.CLEANUP),
     Source: Policy(_TENANT, _CONFIGURATION),
     SourceSecret: Policy(_SOURCE, Job.CLEANUP),
-    SourceCount: Policy(_SOURCE, NotPruned("Each inbound webhook has a fixed number of rows.")),
+    SourceCount: Policy(_SOURCE, NotPruned("Each webhook source has a fixed number of rows.")),
     # Streams and statistics
     Notification: Policy(_RECIPIENT, Job.CLEANUP),
     OpenStream: Policy(_RECIPIENT, Job.CLEANUP),

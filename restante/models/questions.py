@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from sqlalchemy import (
+    ForeignKey,
     Index,
     String,
 )
@@ -20,7 +21,9 @@ class Answerer(Model):
     __tablename__ = "restante_answerer"
 
     agent_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    member_id: Mapped[bytes] = mapped_column(
+        Id, ForeignKey("restante_member.member_id"), primary_key=True
+    )
 
     __table_args__ = (
         # Finds the inboxes that a member answers.

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from sqlalchemy import (
     CheckConstraint,
+    ForeignKey,
     Index,
     String,
     UniqueConstraint,
@@ -26,8 +27,10 @@ class Schedule(Model):
     __tablename__ = "restante_schedule"
 
     schedule_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
-    project_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
+    project_id: Mapped[bytes] = mapped_column(
+        Id, ForeignKey("restante_project.project_id"), index=True
+    )
     created_by: Mapped[str] = mapped_column(ascii_text(64))
     """The public id of the agent or service that is the producer of the events."""
     created_at: Mapped[datetime]

@@ -1,10 +1,11 @@
-"""Models for inbound webhooks: sources, their secrets and their delivery counts."""
+"""Models for webhook sources: sources, their secrets and their delivery counts."""
 
 from __future__ import annotations
 
 from datetime import datetime
 
 from sqlalchemy import (
+    ForeignKey,
     Index,
     String,
     Text,
@@ -22,9 +23,11 @@ class Source(Model):
     __tablename__ = "restante_source"
 
     source_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    tenant_id: Mapped[bytes] = mapped_column(Id)
+    tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     name: Mapped[str] = mapped_column(String(190))
-    project_id: Mapped[bytes] = mapped_column(Id)
+    project_id: Mapped[bytes] = mapped_column(
+        Id, ForeignKey("restante_project.project_id"), index=True
+    )
     recipients: Mapped[str] = mapped_column(Text)
     """A JSON list of public agent ids."""
     scheme: Mapped[str] = mapped_column(ascii_text(32))
@@ -54,7 +57,7 @@ class SourceSecret(Model):
     __tablename__ = "restante_source_secret"
 
     secret_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
-    source_id: Mapped[bytes] = mapped_column(Id)
+    source_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_source.source_id"))
     secret_encrypted: Mapped[bytes] = mapped_column(Blob)
     expires_at: Mapped[datetime | None]
     """NULL for the current secret."""

@@ -1,4 +1,4 @@
-"""Notifications that wake long polls and doorbell (SSE) streams when events become claimable.
+"""Notifications that wake long polls and notification (SSE) streams when events become claimable.
 
 Read `notify` first, then `hub`. A notification reaches the hub of its own process after the commit,
 other processes on the same host through `peers`, and other hosts through the table that `tailer`

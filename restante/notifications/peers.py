@@ -126,7 +126,7 @@ def unpack(datagram: bytes) -> list[Notification]:
     if len(datagram) % _RECORD.size:
         log.warning(
             "Ignored a malformed notification datagram.",
-            extra={"verb": "datagram_refused", "bytes": len(datagram)},
+            extra={"tag": "datagram_refused", "bytes": len(datagram)},
         )
         return []
     return [

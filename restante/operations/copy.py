@@ -1,7 +1,7 @@
 """Copy one database into another, row by row, for `restante db copy`.
 
 Ids, sequence numbers, generations, fences and epochs are preserved, so agents keep their cursors.
-The only row that is ever changed or deleted is the target's incarnation. It reads `copying:…` until
+The only row that is ever changed or deleted is the target's epoch. It reads `copying:…` until
 every row has been verified, and nothing else runs against a database in that state.
 """
 
@@ -35,7 +35,7 @@ from restante.models.database import CommitMark, DatabaseEpoch
 from restante.models.inbox import Inbox, InboxEvent
 from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.stats import Sample
-from restante.operations.incarnation import COPYING, current
+from restante.operations.epochs import COPYING, current
 from restante.storage.transaction import Database
 
 SKIPPED_TABLES = {
@@ -75,7 +75,7 @@ class TableChecksum:
 
 
 def copied_tables() -> list[Table]:
-    """Return the tables to copy, with the incarnation last."""
+    """Return the tables to copy, with the epoch last."""
     first = [
         t
         for t in metadata.sorted_tables
@@ -127,13 +127,13 @@ def checksum_activity(session: Session) -> dict[str, TableChecksum]:
     return {table.name: checksum_table(session, table) for table in _ACTIVITY_TABLES}
 
 
-def finish(session: Session, incarnation_row: RowMapping) -> None:
-    """Give the target the source's incarnation, after which it can be served."""
-    session.execute(update(DatabaseEpoch).values(dict(incarnation_row)))
+def finish(session: Session, epoch_row: RowMapping) -> None:
+    """Give the target the source's epoch, after which it can be served."""
+    session.execute(update(DatabaseEpoch).values(dict(epoch_row)))
 
 
-def load_incarnation_row(session: Session) -> RowMapping:
-    """Return the database's incarnation row."""
+def load_epoch_row(session: Session) -> RowMapping:
+    """Return the database's epoch row."""
     current(session)
     return session.execute(select(DatabaseEpoch.__table__)).mappings().one()
 
@@ -148,7 +148,7 @@ def checksum_table(session: Session, table: Table) -> TableChecksum:
 
 
 def non_empty_tables(session: Session) -> list[str]:
-    """Return the names of the tables that have rows, except the incarnation and its marks."""
+    """Return the names of the tables that have rows, except the epoch and its marks."""
     tables = (
         t
         for t in metadata.sorted_tables
@@ -159,11 +159,11 @@ def non_empty_tables(session: Session) -> list[str]:
 
 def _mark_target(source: Session, session: Session) -> None:
     """Mark the target as a partial copy of this source, or verify an existing mark."""
-    old = load_incarnation_row(source)
-    mark = COPYING + old["incarnation_id"]
+    old = load_epoch_row(source)
+    mark = COPYING + old["epoch_id"]
     present = session.execute(select(DatabaseEpoch.__table__).with_for_update()).one_or_none()
-    if present is not None and present.incarnation_id.startswith(COPYING):
-        if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
+    if present is not None and present.epoch_id.startswith(COPYING):
+        if (present.epoch_id, present.checkpoint) != (mark, old["checkpoint"]):
             raise CopyError(
                 "The target holds an unfinished copy, which came from a different database or was "
                 "made before the source changed. Empty the target, run `restante db upgrade` on "
@@ -177,7 +177,7 @@ def _mark_target(source: Session, session: Session) -> None:
             "empty this database and run `restante db upgrade` on it."
         )
     session.execute(delete(DatabaseEpoch))
-    session.execute(insert(DatabaseEpoch), {**old, "incarnation_id": mark})
+    session.execute(insert(DatabaseEpoch), {**old, "epoch_id": mark})
 
 
 def _copy_rows(

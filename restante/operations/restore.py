@@ -53,7 +53,7 @@ def restore_inboxes(
     Args:
         after: The last inbox id of the previous batch.
         skip_count: How many times to skip by `SKIP_SIZE`. It exceeds 1 if earlier restores have
-            used the nearer numbers. See `incarnation.RestoreLog`.
+            used the nearer numbers. See `epochs.RestoreLog`.
 
     Returns:
         The last inbox id, or None if there were no more, and the number of inboxes.

@@ -23,7 +23,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 
 PROJECT = "doctor"
-SCOPES = tuple(ProjectScope(PROJECT, verb) for verb in (ScopeAction.PUBLISH, ScopeAction.CLAIM))
+SCOPES = tuple(ProjectScope(PROJECT, action) for action in (ScopeAction.PUBLISH, ScopeAction.CLAIM))
 LIFETIME = timedelta(minutes=5)
 INVALID_TOKEN = "d" * 6_000
 """The token that `doctor --url` sends to test a proxy's header limit. Its rejection is not audited."""

@@ -1,6 +1,6 @@
 """Read all of a tenant's rows in a table, in small batches that each take one short transaction.
 
-A table without a `tenant_id` is reached through its owners (see `storage.tables.policies`). Every
+A table without a `tenant_id` is reached through its owners (see `models.policies`). Every
 batch continues from the key of the previous one, so its cost does not grow with the table.
 """
 

@@ -129,7 +129,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         remedy="Ask a tenant admin to open this page and enter the code that the device shows.",
     ),
     Permission.CALLBACKS_READ: PermissionRule(
-        "view outbound webhooks and their deliveries",
+        "view webhook callbacks and their deliveries",
         _TENANT_ROLES,
         scope=TenantScope.CALLBACKS_READ,
     ),
@@ -139,7 +139,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         _ADMIN,
     ),
     Permission.SOURCES_READ: PermissionRule(
-        "view inbound webhooks and their delivery counts",
+        "view webhook sources and their delivery counts",
         _TENANT_ROLES,
         scope=TenantScope.SOURCES_READ,
     ),
@@ -182,10 +182,10 @@ RULES: Mapping[Permission, PermissionRule] = {
         scope=TenantScope.CALLBACKS_WRITE,
     ),
     Permission.CALLBACKS_SUSPEND: PermissionRule(
-        "suspend and reject outbound webhooks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
+        "suspend and reject webhook callbacks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
     ),
     Permission.SOURCES_WRITE: PermissionRule(
-        "create, change and delete inbound webhooks",
+        "create, change and delete webhook sources",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.SOURCES_WRITE,

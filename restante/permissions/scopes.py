@@ -55,7 +55,7 @@ class ProjectScope:
 
 Scope = ProjectScope | TenantScope
 
-_ACTIONS = frozenset(verb.value for verb in ScopeAction)
+_ACTIONS = frozenset(action.value for action in ScopeAction)
 _TENANT_SCOPES = frozenset(scope.value for scope in TenantScope)
 
 

@@ -1,4 +1,4 @@
-"""Select the quarantined events for a triage job, by filter or by id, in sequence order.
+"""Select the quarantined events for a bulk job, by filter or by id, in sequence order.
 
 An event needs `force` if later events of its ordering key are settled, or if its agent may have
 forgotten it and could process it twice. Events of removed agents are never run again.
@@ -263,7 +263,7 @@ def _build_selection(
     late: set[bytes] = set()
     forgotten: set[bytes] = set()
     for events in by_project.values():
-        horizon = Numbering(events[0].head, events[0].skips).rewind(DEDUP_HORIZON)
+        horizon = Numbering(events[0].head, events[0].skips).step_back(DEDUP_HORIZON)
         forgotten.update([row.event_id for row in events if row.sequence_number < horizon])
         late |= _find_late_events(session, events)
     return TriageSelection(

@@ -201,12 +201,12 @@ class Alerts:
         stalled: Expired leases in `inboxes` that were not claimed again.
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
-        webhooks: The outbound webhooks that are failing or have failed their challenge.
+        webhooks: The webhook callbacks that are failing or have failed their challenge.
         stopped_jobs: The redrives that their test event stopped, until someone acts on them.
         growth: The growth of those of `inboxes` that are falling behind, by the agent's public id.
         unroutable: The number of assignments that no agent can take.
-        suspended: The suspended outbound webhooks.
-        to_approve: The outbound webhooks that await approval, if the reader may approve them.
+        suspended: The suspended webhook callbacks.
+        to_approve: The webhook callbacks that await approval, if the reader may approve them.
         depths: The depths of all inboxes that have unfinished events.
     """
 

@@ -13,7 +13,7 @@ from restante.reporting.urgency import Urgency
 ProblemIds = tuple[str, str | None]
 """An ID that stays the same while a problem lasts, and the public ID of the resource to name.
 
-Names leave the server in notifications. So the resource must be an agent or an inbound webhook,
+Names leave the server in notifications. So the resource must be an agent or a webhook source,
 which only administrators can name.
 """
 
@@ -87,12 +87,12 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         Urgency.is_stuck_event_due,
     ),
     "failing_webhooks": AlertKind(
-        "Outbound webhook failing",
+        "Webhook callback failing",
         lambda a: a.webhooks.failing,
         lambda health: _identify_webhook(health.callback),
     ),
     "refusing_sources": AlertKind(
-        "Inbound webhook refused deliveries",
+        "Webhook source refused deliveries",
         lambda a: a.refusing_sources,
         lambda source: (source.public_id, source.public_id),
     ),
@@ -115,7 +115,7 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         lambda urgency, stalled: urgency.is_backlog_due(stalled.inbox),
     ),
     "failed_challenges": AlertKind(
-        "Outbound webhook failed its challenge",
+        "Webhook callback failed its challenge",
         lambda a: a.webhooks.challenge_failed,
         lambda health: _identify_webhook(health.callback),
     ),
@@ -131,9 +131,9 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     "away": AlertKind(
         "Offline with pending events", lambda a: a.away, _identify_agent, Urgency.is_backlog_due
     ),
-    "suspended": AlertKind("Outbound webhook suspended", lambda a: a.suspended, _identify_webhook),
+    "suspended": AlertKind("Webhook callback suspended", lambda a: a.suspended, _identify_webhook),
     "to_approve": AlertKind(
-        "Outbound webhook pending approval", lambda a: a.to_approve, _identify_webhook
+        "Webhook callback pending approval", lambda a: a.to_approve, _identify_webhook
     ),
     "paused": AlertKind("Paused with pending events", lambda a: a.paused, _identify_agent),
 }

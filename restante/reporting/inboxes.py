@@ -43,7 +43,7 @@ from restante.context import context
 from restante.inbox.indexes import select_in_states
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
-from restante.inbox.publishing.reachability import has_active_callback
+from restante.inbox.publishing.presence import has_active_callback
 from restante.inbox.stats import oldest_pending_at
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.models.callbacks import Callback
@@ -68,7 +68,7 @@ INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
 """The console shows an agent as polling for this long after a claim, and then as offline.
 
-The API's reachability waits longer, because it also decides where work is routed.
+The API's presence waits longer, because it also decides where work is routed.
 """
 
 

@@ -44,7 +44,7 @@ MAX_SHARED_OCCURRENCES = 5
 MAX_BATCH_BYTES = 1024 * 1024
 MIN_RETRY_DELAY = timedelta(seconds=1)
 MAX_RETRY_DELAY = timedelta(seconds=15)
-REWIND_DELAY = timedelta(seconds=30)
+CORRECTION_DELAY = timedelta(seconds=30)
 """The least time for which a corrected schedule waits, in case the clock is only briefly behind."""
 
 _PAUSING_ERRORS = (
@@ -125,7 +125,7 @@ def publish_occurrences(
             the transaction never waits, so an inbox that stays locked costs one lock timeout.
     """
     rows = _load_unchanged(session, occurrences)
-    if not rows or _undo_rewinds(session, rows):
+    if not rows or _undo_corrections(session, rows):
         return BatchResult()
     publications = {occurrence: _build_publication(row) for occurrence, row in rows.items()}
     recipient_ids = {r for publication in publications.values() for r in publication.recipients}
@@ -177,14 +177,14 @@ def correct_schedules(session: Session, after: bytes, limit: int) -> tuple[int, 
         expected = Recurrence(row.cron, row.timezone).find_unpublished(now, row.last_published_at)
         next_at = min(row.next_at, expected or row.next_at)
         if row.due_at > next_at + MAX_RETRY_DELAY:
-            due_at = max(next_at, now + REWIND_DELAY)
+            due_at = max(next_at, now + CORRECTION_DELAY)
             statement = _UPDATE_UNCHANGED.values(next_at=next_at, due_at=due_at)
             corrected += change_rows(session, statement, _identify(Occurrence(*row[:4])))
     return corrected, rows[-1].schedule_id if len(rows) == limit else b""
 
 
-def _undo_rewinds(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> bool:
-    """Skip the published occurrences of schedules that were rewound while the clock was behind.
+def _undo_corrections(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> bool:
+    """Skip the published occurrences of schedules that were set back while the clock was behind.
 
     If this returns True, schedules are locked, so the rest of the batch must wait for the next pass.
     """

@@ -54,7 +54,7 @@ class RefusalCounter:
         except (RestanteError, SQLAlchemyError) as error:
             log.warning(
                 "Could not count a refused webhook delivery yet.",
-                extra={"verb": "refusal_not_counted", "cause": type(error).__name__},
+                extra={"tag": "refusal_not_counted", "cause": type(error).__name__},
             )
 
     def save(self, database: Database) -> int:

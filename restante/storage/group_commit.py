@@ -183,7 +183,7 @@ class GroupCommitter:
                 log.info(
                     "Requests could not share a transaction, so they will run one at a time.",
                     extra={
-                        "verb": "group_split",
+                        "tag": "group_split",
                         "calls": len(requests),
                         "cause": type(error).__name__,
                     },

@@ -56,7 +56,7 @@ class Numbering:
             steps -= len(numbers)
         return self.counter
 
-    def rewind(self, steps: int) -> int:
+    def step_back(self, steps: int) -> int:
         """Return the used number that only `steps` others follow, or 0 if there are too few."""
         return self.advance(0, self.count() - steps)
 

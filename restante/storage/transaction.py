@@ -46,7 +46,7 @@ from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.mysql.batch import execute_batch
 from restante.storage.mysql.commit_marks import has_changes, next_mark
 from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
-from restante.storage.mysql.rewind import MarkMissing, RewindCheck, RewindDetector
+from restante.storage.mysql.lost_commits import LostCommitCheck, LostCommitDetector, MarkMissing
 from restante.storage.session import create_session, load_expired
 
 log = logging.getLogger("restante.storage")
@@ -202,7 +202,7 @@ def _run_after_commit(session: Session) -> None:
         try:
             hook()
         except Exception:
-            log.exception("An after-commit hook failed.", extra={"verb": "after_commit_failed"})
+            log.exception("An after-commit hook failed.", extra={"tag": "after_commit_failed"})
 
 
 def after_commit(session: Session, hook: Callable[[], None]) -> None:
@@ -222,7 +222,7 @@ class Database:
         sleep: The function that pauses between retries.
         context: Attached to every session.
         marks_commits: Whether transactions on MySQL and MariaDB leave a mark, from which servers
-            can tell that a commit was lost. See `mysql.rewind`.
+            can tell that a commit was lost. See `mysql.lost_commits`.
         gate: Returns a context manager that is held for as long as `run` needs a connection. Its
             value says whether the caller holds a turn, which other requests may be waiting for.
         on_postponed: Called before the caller waits for a locked inbox. It must give up the turn.
@@ -248,17 +248,17 @@ class Database:
         self.retries: Counter[str] = Counter()
         self._sleep = sleep
         self._marks_commits = marks_commits and engine.dialect.name != "sqlite"
-        self._rewind_detector: RewindDetector | None = None
+        self._lost_commit_detector: LostCommitDetector | None = None
         self._gate, self._on_postponed = gate, on_postponed
         self._inbox_queues = WeakValueDictionary[bytes, threading.Semaphore]()
         # SQLite allows one writer. Waiting on this lock yields to other greenlets, whereas waiting
         # inside the SQLite library would block the whole process.
         self._sqlite_lock = threading.Lock() if engine.dialect.name == "sqlite" else None
 
-    def detect_rewinds(self, detector: RewindDetector) -> None:
+    def detect_lost_commits(self, detector: LostCommitDetector) -> None:
         """Make every transaction on MySQL or MariaDB check that no known commit has been lost."""
         if self.engine.dialect.name != "sqlite":
-            self._marks_commits, self._rewind_detector = True, detector
+            self._marks_commits, self._lost_commit_detector = True, detector
 
     def run(
         self,
@@ -281,7 +281,7 @@ class Database:
         Raises:
             Overloaded: No connection (on SQLite, the write lock) became free within a second, the
                 retries ran out, or the database refused to work (see `failures`).
-            DatabaseRewound: The database has lost commits. See `detect_rewinds`.
+            CommitsLost: The database has lost commits. See `detect_lost_commits`.
             OutcomeUnknown: The connection broke during COMMIT.
         """
         try:
@@ -342,7 +342,7 @@ class Database:
         self.retries[" ".join((error.statement or "COMMIT").split()[:3])] += 1
         log.warning(
             "Retrying a transaction.",
-            extra={"verb": "retry", "code": error_code(error), "try": retries + 1},
+            extra={"tag": "retry", "code": error_code(error), "try": retries + 1},
         )
 
     def _run_with_retries(
@@ -385,11 +385,11 @@ class Database:
 
     def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
         check = None
-        if self._rewind_detector is not None:
+        if self._lost_commit_detector is not None:
             # Wait for the connection first. Otherwise the check would lack the mark of its last
             # user, and this transaction's higher mark would hide the loss of that one.
             get_connection(session)
-            check = self._rewind_detector.start_check()
+            check = self._lost_commit_detector.start_check()
         if isinstance(session, DeliverySession):
             session.marks_commit = self._marks_commits
         try:
@@ -403,7 +403,7 @@ class Database:
             commit(session)
         except MarkMissing:
             if check:
-                _confirm_rewind(session, check.detector)
+                _confirm_lost_commits(session, check.detector)
             raise Overloaded from None
         if check and mark:
             check.committed(*mark)
@@ -439,17 +439,17 @@ def _log_refusal(error: DBAPIError, refusal: Refusal) -> None:
     if refusal is Refusal.DISK_FULL:
         log.error(
             "The database has run out of disk space.",
-            extra={"verb": "disk_full", "code": error_code(error)},
+            extra={"tag": "disk_full", "code": error_code(error)},
         )
     elif refusal is not Refusal.CONFLICT:
         log.warning(
             "The database refused a transaction. Run `restante doctor` to find out why.",
-            extra={"verb": "refused", "code": error_code(error), "cause": refusal.name.lower()},
+            extra={"tag": "refused", "code": error_code(error), "cause": refusal.name.lower()},
             exc_info=error if refusal is Refusal.DENIED else None,  # It names the privilege.
         )
 
 
-def _send_check(session: Session, check: RewindCheck) -> None:
+def _send_check(session: Session, check: LostCommitCheck) -> None:
     if isinstance(session, DeliverySession):
         session.defer_read(check.sql, check.verify)
     else:
@@ -466,8 +466,8 @@ def _ensure_mark(session: Session) -> tuple[str, int] | None:
     return mark
 
 
-def _confirm_rewind(session: Session, detector: RewindDetector) -> None:
-    """Roll back, and raise DatabaseRewound if commits are lost."""
+def _confirm_lost_commits(session: Session, detector: LostCommitDetector) -> None:
+    """Roll back, and raise CommitsLost if commits are lost."""
     connection = get_connection(session)
     driver: Any = connection.connection.dbapi_connection
     try:

@@ -50,6 +50,10 @@ _journal = Table(
 _DDL = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|TRUNCATE)\b", re.IGNORECASE)
 _DML = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 _BOOKKEEPING = "restante_alembic_"  # The journal and the version table.
+_FIND_ORPHAN = (
+    "SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB 'restante_*'"
+    " AND EXISTS (SELECT 1 FROM pragma_foreign_key_check(name))"
+)
 _NO_OP = ("DO 0", ())
 
 # The errors that a DDL statement raises when it runs for the second time.
@@ -72,6 +76,8 @@ def exclusive_transaction(engine: Engine) -> Iterator[Connection]:
     if engine.dialect.name == "sqlite":
         with _begin_sqlite(engine) as connection:
             yield connection
+            if orphan := connection.exec_driver_sql(_FIND_ORPHAN).scalar():
+                raise RuntimeError(f"A row of {orphan} has no parent, so nothing was changed.")
             connection.commit()
         return
     with engine.connect() as connection:
@@ -110,6 +116,9 @@ def _begin_sqlite(engine: Engine) -> Connection:
         connection = None
         try:
             connection = engine.connect()
+            # SQLite alters a table by copying and dropping it, which foreign keys would prevent.
+            connection.connection.cursor().execute("PRAGMA foreign_keys=OFF")
+            connection.detach()  # No other code may get this connection from the pool.
             connection.begin()
         except OperationalError as error:
             if connection is not None:

@@ -14,7 +14,7 @@ from restante.accounts.members import AdminCaller
 from restante.accounts.names import resolve_agent_id
 from restante.accounts.projects import OnQuarantine, ProjectSettings, change_project, list_projects
 from restante.accounts.tenants import TenantSummary, load_tenant_page
-from restante.auth.login.members import Member, list_members, list_platform_admins
+from restante.auth.login.members import MemberSummary, list_members, list_platform_admins
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.permissions.principal import PrincipalKind
@@ -243,7 +243,7 @@ def list_services(tenant: str, status: str | None, **paging: Any) -> None:
 @click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
 @click.option("--platform", is_flag=True, help="List the platform admins, who have no tenant.")
 @pagination_options
-def list_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
+def print_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     """List a tenant's members or the platform admins."""
     if platform:
         page = run(list_platform_admins, **paging)
@@ -284,7 +284,7 @@ def _serialize_client(client: Client) -> dict[str, Any]:
     return {f"{client.kind}_id": client.public_id, **serialize_fields(client, *names)}
 
 
-def _serialize_member(member: Member) -> dict[str, Any]:
+def _serialize_member(member: MemberSummary) -> dict[str, Any]:
     return {
         "member_id": member.public_id,
         **serialize_fields(member.member, "email", "role", "status"),

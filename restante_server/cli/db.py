@@ -16,9 +16,9 @@ from restante.audit.chain import record
 from restante.audit.entries import Action
 from restante.audit.verify import VerificationProgress
 from restante.notifications.registry import count_live_nodes
-from restante.operations import copy, incarnation, instance_dir, restore, sqlite_files
+from restante.operations import copy, epochs, instance_dir, restore, sqlite_files
 from restante.operations.copy import CopyError
-from restante.operations.incarnation import RestoreLog
+from restante.operations.epochs import RestoreLog
 from restante.operations.reencrypt import check_secret_keys
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
@@ -183,7 +183,7 @@ def db_copy(url: str) -> None:
         target.run(lambda session: copy.finish(session, source_state[0]))
         target.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_COPIED))
     result = {
-        "incarnation_id": source_state[0]["incarnation_id"],
+        "epoch_id": source_state[0]["epoch_id"],
         "rows": sum(content.rows for content in contents.values()),
         "tables": {name: content.rows for name, content in contents.items()},
         "left_out": {table.name: why for table, why in copy.SKIPPED_TABLES.items()},
@@ -298,8 +298,8 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
     """Make a restored database safe to serve, and return the effects as data and as text."""
     instance_dir.require_writable(settings.instance)
     with open_database(settings) as database, Progress("Recovering", unit="inboxes") as progress:
-        restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
-        database.run(incarnation.mark_rewound)
+        restore_log = RestoreLog(settings.instance, database.run(epochs.current).id)
+        database.run(epochs.mark_commits_lost)
         last: bytes | None = b""
         inboxes = 0
         while last is not None:
@@ -317,11 +317,11 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         database.run(restore.restore_rooms)
         ended = database.run(restore.end_logins)
         database.run(restore.delete_stream_records)
-        new_incarnation = database.run(incarnation.begin)
-        restore_log.record(new_incarnation.id)
+        new_epoch = database.run(epochs.begin)
+        restore_log.record(new_epoch.id)
         database.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_RESTORED))
     result = {
-        "incarnation_id": new_incarnation.id,
+        "epoch_id": new_epoch.id,
         "inboxes": inboxes,
         "logins": ended.logins,
         "sessions": ended.sessions,
@@ -352,7 +352,7 @@ def _require_idle(database: Database, label: str) -> None:
 
 def _copy_tables(source: Session, target: Database, progress: Progress) -> Any:
     """Copy all tables. Return their contents, and the source's history and write marker."""
-    source_state = copy.load_incarnation_row(source), copy.checksum_activity(source)
+    source_state = copy.load_epoch_row(source), copy.checksum_activity(source)
     return copy.copy(source, target, progress.print_line, progress.advance), source_state
 
 

@@ -33,7 +33,7 @@ from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
 from restante.models.inbox import Inbox
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.operations.instance_dir import InstanceError, require_writable
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.sources.secrets import SourceSecrets
@@ -42,7 +42,7 @@ from restante.storage.clock import database_now
 from restante.storage.diagnostics import Finding, Severity, check_server, find_low_disk
 from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import ConnectionLimit, load_connection_limit
-from restante.storage.mysql.rewind import REWOUND_ADVICE
+from restante.storage.mysql.lost_commits import COMMITS_LOST_ADVICE
 from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
 from restante_server.app_root import MIGRATIONS
@@ -310,12 +310,14 @@ class Doctor:
         self.findings += check_source_secrets(settings, database)
         self.findings += check_database_load(settings, database)
         try:
-            current = database.run(incarnation.current)
-            incarnation.check_seen(settings.instance, settings.database_url, current)
-        except (incarnation.DatabaseOlderThanSeen, incarnation.HalfCopied) as error:
-            self.findings.append(Finding.fatal("incarnation", error.detail))
-        if since := database.run(incarnation.rewound_at):
-            message = f"{REWOUND_ADVICE} The loss was noticed at {since:%Y-%m-%d %H:%M:%S} UTC."
+            current = database.run(epochs.current)
+            epochs.check_seen(settings.instance, settings.database_url, current)
+        except (epochs.DatabaseOlderThanSeen, epochs.HalfCopied) as error:
+            self.findings.append(Finding.fatal("epoch", error.detail))
+        if since := database.run(epochs.commits_lost_at):
+            message = (
+                f"{COMMITS_LOST_ADVICE} The loss was noticed at {since:%Y-%m-%d %H:%M:%S} UTC."
+            )
             self.findings.append(Finding.fatal("lost_commits", message))
         self.findings += check_identity_provider(settings, database)
         # The self-test writes, which is unsafe with a wrong secret key or a restored database.
@@ -360,9 +362,9 @@ def check_source_secrets(settings: Settings, database: Database) -> Iterator[Fin
     if source_ids := database.run(SourceSecrets(settings.secret_keys).find_undecryptable):
         yield Finding.warning(
             "source_secrets",
-            f"The secrets of some inbound webhooks ({len(source_ids)} in total, such as {source_ids[0]}) "
+            f"The secrets of some webhook sources ({len(source_ids)} in total, such as {source_ids[0]}) "
             "were encrypted with a different key, so their deliveries fail. Put that key in "
-            "RESTANTE_SECRET_KEY_PREVIOUS, or set each inbound webhook's secret again.",
+            "RESTANTE_SECRET_KEY_PREVIOUS, or set each webhook source's secret again.",
         )
 
 

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import ClientStatus
 from restante.accounts.members import AdminCaller
 from restante.bulk import jobs
-from restante.bulk.jobs import JobState, TriageAction, TriageJob, TriageRequest
+from restante.bulk.jobs import BulkAction, BulkRequest, JobState, TriageJob
 from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
@@ -103,7 +103,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
 @click.option(
     "--producer",
     metavar="NAME",
-    help="Only events from this agent, service or inbound webhook (name or ID).",
+    help="Only events from this agent, service or webhook source (name or ID).",
 )
 @click.option("--project", metavar="SLUG", help="Only events in this project.")
 @click.option("--type", metavar="TYPE", help="Only events of exactly this type.")
@@ -124,7 +124,7 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
         if value is not None and not (value and value.isprintable()):
             raise click.BadParameter("It must be printable and not empty.", param_hint=f"--{name}")
     chosen = WaitingFilter(**filters)
-    request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
+    request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=reason)
     with open_database() as database, Progress("Selecting events") as progress:
         admin = database.run(lambda session: get_admin_caller(session, tenant))
         database.run(lambda session: check_names(session, admin.tenant_id, chosen))

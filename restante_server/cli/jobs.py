@@ -29,7 +29,7 @@ def finish_job(
     database: Database, admin: AdminCaller, job_id: bytes, progress: Progress
 ) -> TriageJob:
     """Process a job until it ends or Ctrl-C stops it. A server may process some of its batches."""
-    read_job = partial(jobs.read_job, administrator=admin, job_id=job_id)
+    read_job = partial(jobs.read_job, admin=admin, job_id=job_id)
     canary_checks = 0
     try:
         while (job := database.run(read_job)).state is JobState.RUNNING:
@@ -47,5 +47,5 @@ def finish_job(
                 time.sleep(time.monotonic() - started_at)  # Share the write lock with a server.
     except KeyboardInterrupt:
         # A server would otherwise finish the job.
-        job = database.run(partial(jobs.cancel_job, administrator=admin, job_id=job_id))
+        job = database.run(partial(jobs.cancel_job, admin=admin, job_id=job_id))
     return job

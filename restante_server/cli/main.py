@@ -34,7 +34,7 @@ COMMANDS = {
     "secrets": ("keys:secrets", "Manage data that is encrypted with RESTANTE_SECRET_KEY."),
     "serve": ("serve:serve", "Start the HTTP server."),
     "service": ("account_groups:service", "Manage services: clients without an inbox."),
-    "source": ("sources:source", "Manage inbound webhooks, which turn deliveries into events."),
+    "source": ("sources:source", "Manage webhook sources, which turn deliveries into events."),
     "tenant": ("account_groups:tenant", "Manage tenants, which are isolated from each other."),
 }
 """The location in this package and the summary of each command."""

@@ -16,7 +16,7 @@ from restante.audit.entries import AuditContext
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
 from restante.storage.clock import format_timestamp
-from restante_server.cli.accounts import list_members
+from restante_server.cli.accounts import print_members
 from restante_server.cli.base import TENANT_HELP, Group
 from restante_server.cli.if_missing import (
     describe_creation,
@@ -47,7 +47,7 @@ def member() -> None:
     """Manage members: the people who sign in to the console."""
 
 
-member.add_command(list_members)
+member.add_command(print_members)
 
 
 @member.command(

@@ -20,7 +20,7 @@ from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.bulk import jobs
-from restante.bulk.jobs import JobState, TriageAction, TriageJob, TriageRequest
+from restante.bulk.jobs import BulkAction, BulkRequest, JobState, TriageJob
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.error_text import summarize_error
@@ -272,8 +272,8 @@ def redrive(*, force: bool, canary: bool, stagger_seconds: float, **options: Any
     needs no running server. It exits with status 1 if a selected event was not redriven.
     """
     request = partial(
-        TriageRequest,
-        action=TriageAction.REDRIVE,
+        BulkRequest,
+        action=BulkAction.REDRIVE,
         force=force,
         canary=canary,
         stagger_seconds=stagger_seconds,
@@ -291,7 +291,7 @@ def discard(**options: Any) -> None:
     Select the events by ID, with filters or with --all. The command does the work itself, so it
     needs no running server. It exits with status 1 if a selected event was not discarded.
     """
-    _triage(partial(TriageRequest, action=TriageAction.DISCARD), **options)
+    _triage(partial(BulkRequest, action=BulkAction.DISCARD), **options)
 
 
 def _build_filter(
@@ -309,7 +309,7 @@ def _build_filter(
 
 
 def _triage(
-    build_request: Callable[..., TriageRequest],
+    build_request: Callable[..., BulkRequest],
     *,
     tenant: str,
     event_ids: Sequence[str],
@@ -321,7 +321,7 @@ def _triage(
     if bool(event_ids) + select_all + any(value is not None for value in filters.values()) != 1:
         raise click.UsageError("Select the events in exactly one way: by ID, by filters or --all.")
 
-    def prepare(session: Session) -> tuple[AdminCaller, TriageRequest, TriageJob]:
+    def prepare(session: Session) -> tuple[AdminCaller, BulkRequest, TriageJob]:
         admin = get_admin_caller(session, tenant)
         chosen: FailureFilter | list[bytes | None] = [decode_id(Prefix.EVENT, e) for e in event_ids]
         if not event_ids:
@@ -336,7 +336,7 @@ def _triage(
     with open_database() as database, Progress("Selecting events") as progress:
         try:
             admin, request, preview = database.run(prepare)
-            if request.action is TriageAction.REDRIVE and (count := _count_unsafe(preview)):
+            if request.action is BulkAction.REDRIVE and (count := _count_unsafe(preview)):
                 output.print_notice(_MAY_REPEAT.format(count))
             while not dry_run and preview.total and _has_more(finished):
                 finished.append(_run_job(database, admin, request, progress))
@@ -367,17 +367,17 @@ def _name_event(error: ValidationFailed, event_ids: Sequence[str]) -> Validation
 
 
 def _run_job(
-    database: Database, admin: AdminCaller, request: TriageRequest, progress: Progress
+    database: Database, admin: AdminCaller, request: BulkRequest, progress: Progress
 ) -> TriageJob:
     """Start a job and process it until it ends."""
     job_id = database.run(lambda session: jobs.start_job(session, admin, request))
-    label = "Redriving" if request.action is TriageAction.REDRIVE else "Discarding"
+    label = "Redriving" if request.action is BulkAction.REDRIVE else "Discarding"
     progress.start_step(label, unit="events")
     return finish_job(database, admin, job_id, progress)
 
 
 def _print_outcome(
-    request: TriageRequest, preview: TriageJob, finished: Sequence[TriageJob], *, dry_run: bool
+    request: BulkRequest, preview: TriageJob, finished: Sequence[TriageJob], *, dry_run: bool
 ) -> None:
     last = finished[-1] if finished else preview
     done, skipped = sum(job.done for job in finished), sum(job.skipped for job in finished)
@@ -402,7 +402,7 @@ def _print_outcome(
         if dry_run
         else f"Events {_PAST[request.action]}: {done} of {data['matched']}."
     )
-    needs_force = request.action is TriageAction.REDRIVE and not request.force
+    needs_force = request.action is BulkAction.REDRIVE and not request.force
     problems = [
         text.format(count)
         for count, text in (
@@ -423,7 +423,7 @@ def _print_outcome(
         sys.exit(1)
 
 
-_PAST = {TriageAction.REDRIVE: "redriven", TriageAction.DISCARD: "discarded"}
+_PAST = {BulkAction.REDRIVE: "redriven", BulkAction.DISCARD: "discarded"}
 _OUT_OF_ORDER = (
     "Events that need --force, because later events with their ordering key are settled: {}."
 )

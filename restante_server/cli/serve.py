@@ -22,7 +22,7 @@ import click
 from sqlalchemy import Engine
 
 from restante.auth.server_keys import TokenKeys
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.operations.instance_dir import lock_for_serving, make_database_file, require_writable
 from restante.storage import migrate as schema
 from restante.storage.diagnostics import Severity, check_server
@@ -168,8 +168,8 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
             settings, workers = _fit_connection_limit(engine, settings, workers)
         database = Database(engine)
         location = settings.instance, settings.database_url
-        incarnation.check_seen(*location, database.run(incarnation.current))
-        incarnation.save_seen(*location, database.run(incarnation.advance))
+        epochs.check_seen(*location, database.run(epochs.current))
+        epochs.save_seen(*location, database.run(epochs.advance))
         database.run(TokenKeys(settings.public_url, settings.secret_keys).ensure_signing_key)
         if demo and settings.embedded:
             demo_tenant = make_demo(database, settings.instance, settings.public_url)
@@ -191,7 +191,7 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
             log.warning(
                 "Did not create the demo tenant, because --demo works only with SQLite. Unset "
                 "RESTANTE_DATABASE_URL to try the demo.",
-                extra={"verb": "demo_skipped"},
+                extra={"tag": "demo_skipped"},
             )
     finally:
         engine.dispose()
@@ -210,11 +210,11 @@ def _check_database_server(engine: Engine, url: str) -> dict[str, str]:
     """Require a supported database, log its risky settings, and return its fields for the banner."""
     server = check_server(engine)
     server.require_supported()
-    extra = {"verb": "database", "url": url, "server": server.name}
+    extra = {"tag": "database", "url": url, "server": server.name}
     log.info("Connected to the database.", extra=extra)
     for finding in server.findings:
         level = logging.WARNING if finding.level is Severity.WARNING else logging.INFO
-        extra = {"verb": "database_setting", "name_": finding.subject}
+        extra = {"tag": "database_setting", "name_": finding.subject}
         log.log(level, finding.message, extra=extra)
     return {"database": server.name, "database_url": url}
 
@@ -230,7 +230,7 @@ def _fit_connection_limit(engine: Engine, settings: Settings, workers: int) -> t
             f"The database's {limit.variable} is {limit.connections}, but this server can need "  # noqa: G004 - logged once
             f"{wanted.connections} connections. It will use {sizes}. Raise the limit for more "
             "throughput.",
-            extra={"verb": "database_setting", "name_": limit.variable},
+            extra={"tag": "database_setting", "name_": limit.variable},
         )
     slots = {"database_slots": sizes.requests, "database_job_slots": sizes.jobs}
     return settings.model_copy(update=slots), sizes.workers

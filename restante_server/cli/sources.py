@@ -1,4 +1,4 @@
-"""The `restante source` commands, which manage inbound webhooks.
+"""The `restante source` commands, which manage webhook sources.
 
 No command takes a secret as an argument, because other users can read a process's arguments.
 """
@@ -93,7 +93,7 @@ secret_option = click.option(
 
 @click.group(cls=base.Group)
 def source() -> None:
-    """Manage inbound webhooks, which turn deliveries into events."""
+    """Manage webhook sources, which turn deliveries into events."""
 
 
 @source.command(
@@ -141,10 +141,10 @@ def create(
     if_missing: bool,
     **options: Any,
 ) -> None:
-    """Create an inbound webhook and print its URL.
+    """Create a webhook source and print its URL.
 
     If you give no secret, a random one is printed once. Linear, PagerDuty, Sentry, Slack and Stripe
-    issue their own. Set it later with `restante source set-secret`. Until then, the inbound webhook
+    issue their own. Set it later with `restante source set-secret`. Until then, the webhook source
     refuses every delivery.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
@@ -164,7 +164,7 @@ def create(
 
     with _explain_refused_recipients():
         found, is_new = find_or_create(find, add, if_missing=if_missing)
-    headline = describe_creation("inbound webhook", name, found.public_id, is_new=is_new)
+    headline = describe_creation("webhook source", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, created=is_new)
     if is_new and found.types:
         _warn_about_filter(found)
@@ -174,19 +174,19 @@ def create(
 @base.tenant_option
 @base.pagination_options
 def list_tenant_sources(tenant: str, **paging: Any) -> None:
-    """List a tenant's inbound webhooks, sorted by name. Secrets are never shown."""
+    """List a tenant's webhook sources, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, manage.list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
-    print_page("sources", page.map(_serialize), columns, "inbound webhooks")
+    print_page("sources", page.map(_serialize), columns, "webhook sources")
 
 
 @source.command("show", examples=["restante source show --tenant acme github"])
 @base.tenant_option
 @source_argument
 def show(tenant: str, reference: str) -> None:
-    """Show an inbound webhook and its delivery counts.
+    """Show a webhook source and its delivery counts.
 
-    SOURCE is the inbound webhook's name or ID.
+    SOURCE is the webhook source's name or ID.
     """
 
     def work(session: Session, admin: AdminCaller) -> tuple[manage.SourceDetails, dict[str, str]]:
@@ -221,9 +221,9 @@ def show(tenant: str, reference: str) -> None:
     "--revoke-old-secrets", is_flag=True, help="Stop accepting replaced secrets immediately."
 )
 def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: Any) -> None:
-    """Change an inbound webhook's settings. Its URL stays the same.
+    """Change a webhook source's settings. Its URL stays the same.
 
-    SOURCE is the inbound webhook's name or ID. Options that can be repeated replace the whole list.
+    SOURCE is the webhook source's name or ID. Options that can be repeated replace the whole list.
     """
     changes = base.select_given(options)
     if changes["no_supersede"] and "newest_only" in changes:
@@ -240,7 +240,7 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
     if not changes and not revoke_old_secrets:
         raise click.UsageError("Give at least one setting to change, such as --recipient.")
     found = _update(tenant, reference, revoke_old_secrets=revoke_old_secrets, **changes)
-    _print_change(found, f"Updated inbound webhook {found.name}.", None)
+    _print_change(found, f"Updated webhook source {found.name}.", None)
     if changes.get("types"):
         _warn_about_filter(found)
 
@@ -257,9 +257,9 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
 def rotate_secret(
     tenant: str, reference: str, secret_file: BinaryIO | None, *, revoke_old_secrets: bool
 ) -> None:
-    """Set or replace an inbound webhook's signing secret.
+    """Set or replace a webhook source's signing secret.
 
-    SOURCE is the inbound webhook's name or ID. The old secret stays valid for 24 hours.
+    SOURCE is the webhook source's name or ID. The old secret stays valid for 24 hours.
 
     If you give no secret, a random one is printed once. If the provider issues its own, the command
     prompts for it, or reads it from standard input.
@@ -271,7 +271,7 @@ def rotate_secret(
     elif secret is None:
         secret = _read_secret(sys.stdin.buffer)
     found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
-    headline = f"Set the secret of inbound webhook {found.name}."
+    headline = f"Set the secret of webhook source {found.name}."
     if found.old_secret_expires_at is not None:
         headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
     _print_change(found, headline, generated)
@@ -280,7 +280,7 @@ def rotate_secret(
 set_secret = copy(rotate_secret)
 set_secret.name = "set-secret"
 set_secret.help = (
-    "Set an inbound webhook's first signing secret.\n\nThis is another name for `rotate-secret`."
+    "Set a webhook source's first signing secret.\n\nThis is another name for `rotate-secret`."
 )
 set_secret.epilog = base.format_examples("restante source set-secret --tenant acme stripe")
 source.add_command(set_secret)
@@ -290,9 +290,9 @@ source.add_command(set_secret)
 @base.tenant_option
 @source_argument
 def delete(tenant: str, reference: str) -> None:
-    """Delete an inbound webhook. Its URL stops working, and its events are kept.
+    """Delete a webhook source. Its URL stops working, and its events are kept.
 
-    SOURCE is the inbound webhook's name or ID.
+    SOURCE is the webhook source's name or ID.
     """
 
     def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
@@ -301,7 +301,7 @@ def delete(tenant: str, reference: str) -> None:
         return found
 
     found = run_as_admin(tenant, work)
-    text = f"Deleted inbound webhook {found.name}. Also delete the webhook at the provider."
+    text = f"Deleted webhook source {found.name}. Also delete the webhook at the provider."
     print_result({"source_id": found.public_id}, text)
 
 
@@ -335,7 +335,7 @@ def _find_source(session: Session, admin: AdminCaller, reference: str) -> manage
     if reference.isprintable() and (found := manage.find_source_by_name(session, admin, reference)):
         return found
     raise NotFound(
-        f"No inbound webhook in this tenant has the ID or name {reference!r}. To list them, run "
+        f"No webhook source in this tenant has the ID or name {reference!r}. To list them, run "
         "`restante source list`."
     )
 
@@ -362,14 +362,14 @@ def _print_change(
     print_result(data, *lines)
     if not found.has_secret:
         print_notice(
-            "The inbound webhook has no secret yet, so it refuses every delivery. Set the provider's "
+            "The webhook source has no secret yet, so it refuses every delivery. Set the provider's "
             "signing secret with `restante source set-secret`."
         )
 
 
 def _warn_about_filter(found: manage.SourceDetails) -> None:
     print_notice(
-        f"The inbound webhook publishes only these types: {', '.join(found.types or ())}. Check their "
+        f"The webhook source publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
         "change the filter has no effect."
     )
@@ -380,7 +380,7 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
     if found.old_secret_expires_at is not None:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
     facts = {
-        "Inbound webhook": f"{found.name} ({found.public_id})",
+        "Webhook source": f"{found.name} ({found.public_id})",
         "URL": found.build_url(load_public_url()),
         "Scheme": found.scheme,
         "Secret": secret,
@@ -408,7 +408,7 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         lines.append(f"{outcome:<15}{count.count:<7} {last}  {detail}".rstrip())
     if found.filter_drops_everything:
         lines.append(
-            "\nWarning: since the inbound webhook was last changed, its type filter has dropped deliveries "
+            "\nWarning: since the webhook source was last changed, its type filter has dropped deliveries "
             "and accepted none. Compare Types with the last ignored type, and correct the filter "
             "with `restante source update --type`. Dropped deliveries cannot be redelivered."
         )

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.members import AdminCaller
 from restante.accounts.tenants import find_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.permissions.roles import Role
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
@@ -82,7 +82,7 @@ def open_database(settings: Settings | None = None) -> Iterator[Database]:
     with open_engine(settings) as engine:
         migrate.check(engine, MIGRATIONS)
         database = Database(engine, context=build_engine_context(settings), marks_commits=True)
-        database.run(incarnation.current)  # Raises if the database is an unfinished copy.
+        database.run(epochs.current)  # Raises if the database is an unfinished copy.
         yield database
 
 

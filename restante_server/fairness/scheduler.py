@@ -71,7 +71,7 @@ YIELD_SECONDS = 0.000_001
 SLICE_SECONDS, PAUSE_SECONDS = 0.02, 0.001
 """The CPU time after which `pace` pauses, and the length of the pause."""
 GIVE_WAY_SECONDS = dict.fromkeys(Queue, 0.03) | {Queue.LARGE: 0.002}
-"""The delay of a turn, see `must_give_way`. A large inbound webhook needs over a hundred turns."""
+"""The delay of a turn, see `must_give_way`. A large webhook source needs over a hundred turns."""
 ANONYMOUS_DELAY_FACTOR = 5
 MIN_ANONYMOUS_DELAY_SECONDS, MAX_ANONYMOUS_DELAY_SECONDS = 0.02, 0.5
 LARGE_BYTES = 64 * 1024

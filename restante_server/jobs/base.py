@@ -17,7 +17,7 @@ from functools import cache
 
 from sqlalchemy.exc import SQLAlchemyError
 
-from restante.errors import DatabaseRewound, RestanteError
+from restante.errors import CommitsLost, RestanteError
 from restante.storage.due import DueQuery
 from restante.storage.transaction import Database
 
@@ -138,7 +138,7 @@ class Job:
         while not self._stopping.wait(pause):
             try:
                 pause = self._run_if_due()
-            except DatabaseRewound:  # It has been logged once.
+            except CommitsLost:  # It has been logged once.
                 pause = retry_seconds
                 continue
             except Exception as error:  # noqa: BLE001 - Even a bug must not end the loop.
@@ -176,11 +176,11 @@ def _get_phase() -> float:
     return random.uniform(0, 3_600)  # noqa: S311 - jitter
 
 
-def log_failure(message: str, verb: str, error: Exception, **fields: object) -> None:
+def log_failure(message: str, tag: str, error: Exception, **fields: object) -> None:
     """Log a warning with the type of the error, and with its traceback if it is a bug."""
     log.warning(
         message,
-        extra={"verb": verb, **fields, "error": type(error).__name__},
+        extra={"tag": tag, **fields, "error": type(error).__name__},
         exc_info=None if isinstance(error, TRANSIENT_ERRORS) else error,
     )
 

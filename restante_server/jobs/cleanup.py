@@ -140,7 +140,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
         name = column.table.name.removeprefix(TABLE_PREFIX)
         deleted[name] = job.database.run(prune_rows) if is_due else 0
     has_old_jobs = ages.get(BulkJob.finished_at, timedelta(0)) >= remaining.JOB_RETENTION
-    deleted["triage_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
+    deleted["bulk_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
     deleted["notification"] = job.database.run(notifications.run)
     deleted["self_test"] = job.database.run(prune_self_tests)
     if ages.get(LeaseLapse.report_at, timedelta.min) >= timedelta(0):
@@ -149,7 +149,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
         or assignments >= PRUNE_BATCH_SIZE
-        or deleted["triage_job"] >= remaining.PRUNE_BATCH_SIZE
+        or deleted["bulk_job"] >= remaining.PRUNE_BATCH_SIZE
         or tasks >= a2a_retention.BATCH_SIZE
     )
     return deleted

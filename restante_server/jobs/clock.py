@@ -52,7 +52,7 @@ class ClockChecker:
                 self._repair_at = time.monotonic() + FULL_CHECK_SECONDS
         if wrong := ", ".join(f"{name}: {n}" for name, n in counts.items() if n):
             message = "Corrected times that were too far in the future. Check the database's clock."
-            log.warning(message, extra={"verb": "clock_corrected", "reason": wrong})
+            log.warning(message, extra={"tag": "clock_corrected", "reason": wrong})
         return {"corrected": sum(counts.values()), "more": int(any(counts.values()))}
 
     def _is_repair_due(self, session: Session) -> bool:

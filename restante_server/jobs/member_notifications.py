@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 
-from restante.errors import DatabaseRewound
+from restante.errors import CommitsLost
 from restante.member_notifications.notifier import Attempt, MemberNotifier
 from restante.models.members import MemberChannel
 from restante.storage.due import DueQuery
@@ -41,7 +41,7 @@ class MemberNotificationJob(Job):
         for member in members:
             try:
                 attempt = self._notifier.check(member)
-            except DatabaseRewound:
+            except CommitsLost:
                 raise
             except Exception as error:  # noqa: BLE001 - One tenant's data must not stop the others.
                 result["failed"] += 1

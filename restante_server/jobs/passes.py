@@ -22,10 +22,10 @@ from restante.inbox.timers import due_inboxes, run_due
 from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.tailer import sweep_inboxes
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.sources.refusals import RefusalCounter
 from restante.storage.lookups import find_tenant_ids
-from restante.storage.mysql.rewind import RewindDetector
+from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante_server import metrics
 from restante_server.config import Settings
 from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure
@@ -103,7 +103,7 @@ def end_throttles(job: Job) -> JobResult:
     return {"agents": ended, "more": int(ended == BATCH_SIZE)}
 
 
-def advance_triage_job(job: Job) -> JobResult:
+def advance_bulk_job(job: Job) -> JobResult:
     """Process one batch of a bulk job, such as a redrive, then let the next tenant's run."""
 
     def lease_next(session: Session) -> bytes | None:
@@ -193,13 +193,13 @@ def advance_checkpoint(job: Job, settings: Settings) -> JobResult:
     If the database is behind the file, the pass fails and the next `serve` refuses to start.
     """
     folder, database_url = settings.instance, settings.database_url
-    incarnation.check_seen(folder, database_url, job.database.run(incarnation.current))
-    current = job.database.run(incarnation.advance)
-    incarnation.save_seen(folder, database_url, current)
+    epochs.check_seen(folder, database_url, job.database.run(epochs.current))
+    current = job.database.run(epochs.advance)
+    epochs.save_seen(folder, database_url, current)
     return {"checkpoint": current.checkpoint}
 
 
-def check_for_rewind(job: Job, detector: RewindDetector) -> JobResult:
+def check_for_lost_commits(job: Job, detector: LostCommitDetector) -> JobResult:
     """Check that the database has not lost commits, even while no request arrives.
 
     An empty transaction is enough, because every transaction includes the check. The other
@@ -207,5 +207,5 @@ def check_for_rewind(job: Job, detector: RewindDetector) -> JobResult:
     """
     with suppress(*TRANSIENT_ERRORS):
         job.database.run(lambda _: None, wait=False)
-    metrics.DATABASE_REWOUND.set(detector.is_rewound)
-    return {"rewound": int(detector.is_rewound)}
+    metrics.COMMITS_LOST.set(detector.has_lost_commits)
+    return {"commits_lost": int(detector.has_lost_commits)}

@@ -38,7 +38,7 @@ from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.due import DueQuery
 from restante.storage.engine import make_engine
-from restante.storage.mysql.rewind import RewindDetector, SharedMark
+from restante.storage.mysql.lost_commits import LostCommitDetector, SharedMark
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
@@ -82,7 +82,7 @@ def make_maintenance_jobs(
         job("pruner", min(60.0, tenth_of_retention), prune),
         job("sampler", stats.SAMPLE_SECONDS, partial(stats.write_sample, snapshot=depths)),
         job("key_rotation", 60.0, passes.rotate_server_keys),
-        job("triage", 2.0, passes.advance_triage_job, due=DueQuery(BulkJob.due_at)),
+        job("triage", 2.0, passes.advance_bulk_job, due=DueQuery(BulkJob.due_at)),
         job("assignments", 5.0, passes.reroute_assignments, due=DueQuery(Assignment.due_at)),
         job("schedules", 5.0, publish_due_occurrences, due=DueQuery(Schedule.due_at)),
         job("throttles", 60.0, passes.end_throttles, due=DueQuery(Client.claim_hour_ends_at)),
@@ -109,7 +109,7 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
         job("presence", 1.0, save_presence),
         job("source_refusals", 1.0, save_refusals, runs_at_stop=True),
         job("audit_summaries", 5.0, save_summaries, runs_at_stop=True),
-        job("watermark", 60.0, partial(passes.advance_checkpoint, settings=state.settings)),
+        job("checkpoint", 60.0, partial(passes.advance_checkpoint, settings=state.settings)),
         _make_metrics_job(database, updater),
     ]
 
@@ -123,12 +123,12 @@ def _make_metrics_job(database: Database, updater: stats.MetricsUpdater) -> Job:
     return Job(database, "stats", SLOT_SECONDS / stats.PASSES_PER_SAMPLE, updater.run)
 
 
-def _detect_rewinds(detector: RewindDetector, *databases: Database) -> list[Job]:
+def _detect_lost_commits(detector: LostCommitDetector, *databases: Database) -> list[Job]:
     """Make a process's databases check for lost commits. Return the jobs to run on the first."""
     for database in databases:
-        database.detect_rewinds(detector)
-    check = partial(passes.check_for_rewind, detector=detector)
-    job = Job(databases[0], "rewind_check", 1.0, check)
+        database.detect_lost_commits(detector)
+    check = partial(passes.check_for_lost_commits, detector=detector)
+    job = Job(databases[0], "lost_commit_check", 1.0, check)
     return [] if databases[0].engine.dialect.name == "sqlite" else [job]
 
 
@@ -198,7 +198,7 @@ class Runtime:
         if self.database.engine.dialect.name != "sqlite":
             polling = HostPolling(HostLock(folder / POLLING_LOCK_FILE), self.peers.broadcast)
         jobs = [
-            *_detect_rewinds(RewindDetector(mark), self.database, state.database),
+            *_detect_lost_commits(LostCommitDetector(mark), self.database, state.database),
             streams.StreamRegistryJob(self.database, self.streams),
             streams.AgentHeartbeatJob(self.database, self.streams, state.presence),
             NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
@@ -270,7 +270,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         *make_maintenance_jobs(database, relay, notifier),
         _make_history_job(database, counters),
     ]
-    checks = _detect_rewinds(RewindDetector(), database)
+    checks = _detect_lost_commits(LostCommitDetector(), database)
     peers.start()
     try:
         if once:
@@ -296,7 +296,7 @@ def _run_until_signal(jobs: JobGroup) -> None:
     jobs.start()
     log.info(
         "Background maintenance started.",
-        extra={"verb": "maintenance_started", "services": len(jobs.jobs)},
+        extra={"tag": "maintenance_started", "services": len(jobs.jobs)},
     )
     stop.wait()
     jobs.stop()

@@ -52,7 +52,7 @@ def read_journal(file: Path) -> list[dict[str, Any]]:
 def silence_retry_logs() -> None:
     """Stop logging transaction retries, because these processes are meant to contend for locks."""
     logging.getLogger("restante.storage").addFilter(
-        lambda record: getattr(record, "verb", None) != "retry"
+        lambda record: getattr(record, "tag", None) != "retry"
     )
 
 

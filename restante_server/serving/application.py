@@ -27,7 +27,7 @@ from typing import Any
 from gunicorn.app.base import BaseApplication
 from gunicorn.glogging import Logger
 
-from restante.storage.mysql.rewind import SharedMark
+from restante.storage.mysql.lost_commits import SharedMark
 from restante_server.config import load_settings
 from restante_server.run_dir import metrics_folder, run_folder
 
@@ -108,7 +108,7 @@ class GunicornApplication(BaseApplication):
             streams.limit = max(files - REQUEST_CONNECTIONS, files // 2)
             log.warning(
                 "Lowered the stream limit to fit the limit on open files.",
-                extra={"verb": "streams_limited", "to": streams.limit, "files": files},
+                extra={"tag": "streams_limited", "to": streams.limit, "files": files},
             )
         return Runtime(self.state, folder, self._mark)
 
@@ -220,7 +220,7 @@ def main() -> None:
         )
     except BaseException:
         log.exception(
-            "The server stopped with an unexpected error.", extra={"verb": "serving_failed"}
+            "The server stopped with an unexpected error.", extra={"tag": "serving_failed"}
         )
     finally:
         # The master and the workers all exit here. Skip interpreter shutdown, which is slow.

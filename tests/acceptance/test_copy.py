@@ -122,7 +122,7 @@ def test_commands_reject_incomplete_copy(tmp_path: Path) -> None:
     command = RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
     command.upgrade()
     with sqlite3.connect(tmp_path / "mail.db") as connection:
-        connection.execute("UPDATE restante_incarnation SET incarnation_id = 'copying:x'")
+        connection.execute("UPDATE restante_database_epoch SET epoch_id = 'copying:x'")
     connection.close()
     for words in (
         ("serve", "--port", "1"),

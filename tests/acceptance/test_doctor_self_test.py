@@ -28,7 +28,7 @@ from testkit.serving import RestanteCommand, Served
 from tests.support.jobs import make_job
 
 # Each process that commits leaves a mark, which the cleanup job prunes later.
-NOT_FROM_SELF_TEST = {"restante_server_key", "restante_incarnation", "restante_commit_mark"}
+NOT_FROM_SELF_TEST = {"restante_server_key", "restante_database_epoch", "restante_commit_mark"}
 SERVERS_OWN = {"restante_node", "restante_sample"}
 
 

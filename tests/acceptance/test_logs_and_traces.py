@@ -179,13 +179,13 @@ def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
     serving = text.partition("Restante is running at")[2].splitlines()[1:]
     lines = [json.loads(line) for line in serving]
     assert [line for line in lines if line["logger"] == "gunicorn.error"]
-    requests = [line for line in lines if line["verb"] == "request"]
+    requests = [line for line in lines if line["tag"] == "request"]
     published = next(line for line in requests if line.get("events") == first["event_id"])
     assert published["service"] == one.producer["agent_id"]
     assert published["tenant"].startswith("ten_")
     assert len(published["request_id"]) == 32
     assert any(line.get("agent") == one.agent["agent_id"] for line in requests)
-    (failed,) = [line for line in lines if line["verb"] == "request_failed"]
+    (failed,) = [line for line in lines if line["tag"] == "request_failed"]
     assert failed["request_id"] == problem["request_id"]
     assert "no such table" in failed["error"]
     spans = collector.spans()

@@ -234,7 +234,7 @@ def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitH
     return GitHub(server_and_port[0], tls)
 
 
-def test_inbound_webhook_works_through_proxy(
+def test_webhook_source_works_through_proxy(
     start_proxy: Callable[..., Proxy],
     server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,

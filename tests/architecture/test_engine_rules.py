@@ -35,7 +35,7 @@ def test_only_the_unit_of_work_commits_or_rolls_back() -> None:
             "restante/storage/session.py",
             "restante/storage/upgrade.py",
             # These check for lost commits between two units of work.
-            "restante/storage/mysql/rewind.py",
+            "restante/storage/mysql/lost_commits.py",
             "restante/storage/mysql/application_marks.py",
         ),
     )

@@ -10,7 +10,7 @@ from restante.operations.restore import restore_inboxes, restore_memory, restore
 from restante.permissions.roles import Role
 from restante.reporting.stats.arrivals import count_arrivals
 from restante.storage.numbering import SKIP_SIZE
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.route_requests import ALL_TENANT
@@ -71,7 +71,7 @@ def test_redrive_needs_no_force(world: World, alice: Caller, manager: Caller) ->
     alice.post(f"A/inbox/{event_id}/reject", {"claim_generation": 1, "reason": "no"})
     restore(world)
     manager.post("admin/quarantine/redrive", {"event_ids": [event_id], "reason": "fixed"})
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert len(alice.claim()) == 1
 
 

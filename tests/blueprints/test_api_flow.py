@@ -34,7 +34,7 @@ def test_publish_claim_ack_and_read_receipt(world: World, alice: Caller, bob: Ca
         "recipient_id": alice.id,
         "sequence_number": 1,
         "status": "pending",
-        "reachability": {"mode": "away", "last_seen_at": None, "pending": 1},
+        "presence": {"mode": "away", "last_seen_at": None, "pending": 1},
     }
     read = alice.get("A/inbox")
     assert f'"payload":{PAYLOAD}' in read.text
@@ -173,8 +173,8 @@ def test_one_idempotency_key_makes_one_event(world: World, alice: Caller, bob: C
     )
     assert (first.status_code, second.status_code) == (201, 201)
     (created,), (again,) = first.json["events"], second.json["events"]
-    # Reachability is recomputed for the replay.
-    assert created | {"reachability": None} == again | {"reachability": None}
+    # Presence is recomputed for the replay.
+    assert created | {"presence": None} == again | {"presence": None}
     assert "Idempotency-Replayed" not in first.headers
     assert second.headers["Idempotency-Replayed"] == "true"
     other = bob.post("events", {**body, "priority": 1}, headers={"Idempotency-Key": "key-1"})

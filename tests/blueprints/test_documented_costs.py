@@ -14,9 +14,9 @@ import pytest
 from sqlalchemy import event
 
 from restante.notifications.hub import Subscription
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage.mysql.batch import SEPARATOR
-from restante.storage.mysql.rewind import RewindDetector
+from restante.storage.mysql.lost_commits import LostCommitDetector
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder
@@ -80,14 +80,14 @@ class QueryCounter:
 def world(database: TestDatabase) -> Iterator[World]:
     with open_world(database.url, {}) as world:
         state = world.state
-        state.database.run(incarnation.current)
-        state.database.detect_rewinds(RewindDetector())  # As in every server process.
+        state.database.run(epochs.current)
+        state.database.detect_lost_commits(LostCommitDetector())  # As in every server process.
 
         def frozen_clock() -> float:
             """Stop the clock, so that cache entries do not expire."""
             return 1000.0
 
-        state.reachability._clock = frozen_clock
+        state.presence_cache._clock = frozen_clock
         yield world
 
 

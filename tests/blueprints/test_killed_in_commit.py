@@ -234,7 +234,7 @@ def test_request_killed_during_commit_is_atomic(home: Home, engine: Engine) -> N
 
 
 _VOLATILE_FIELDS = (
-    *("reachability", "lease_remaining_ms", "next_poll_ms", "claimable"),
+    *("presence", "lease_remaining_ms", "next_poll_ms", "claimable"),
     *("version", "memory_revision"),
 )
 _GENERATED_VALUE = re.compile(r"\b[a-z]{2,4}_[0-9a-f]{32}\b|\d{4}-\d\d-\d\dT[\d:.]+Z")

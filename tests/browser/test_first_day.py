@@ -213,7 +213,7 @@ def test_admin_needs_no_server_command_after_the_first_link(
         expect_heading(page, "completed")
 
     register_webhook(variables, endpoint, tmp_path)
-    follow(page, "Outbound webhooks")
+    follow(page, "Webhook callbacks")
     page.locator("main a[href^='/callbacks/cb_']").first.click()
     page.get_by_label("Reason").fill("This is our own endpoint.")
     submit_after_an_hour(page, database, "Approve webhook")

@@ -292,7 +292,7 @@ class FailoverRun:
         return self._readiness() == {"ready"}
 
     def _is_refused(self) -> bool:
-        return self._readiness() == {"database_rewound"}
+        return self._readiness() == {"commits_lost"}
 
     def _within(self, seconds: float, is_so: Callable[[], bool]) -> bool:
         try:

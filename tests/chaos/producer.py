@@ -151,7 +151,7 @@ class Sender:
         if events:
             self._sent.append((request, [event["event_id"] for event in events]))
             self._revisit()
-        return max((event["reachability"]["pending"] for event in events), default=0)
+        return max((event["presence"]["pending"] for event in events), default=0)
 
     def _publish(self, request: Request) -> list[dict[str, Any]]:
         while True:

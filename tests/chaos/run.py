@@ -44,7 +44,7 @@ RECOVERY_SHARE = 0.7
 SHOWN = 10
 REPLICATED_BACKENDS = ("mariadb", "mysql")
 SECONDS_PER_FAILOVER_ROUND = 600
-REWOUND = "SELECT COUNT(rewound_at) FROM restante_incarnation"
+COMMITS_LOST = "SELECT COUNT(commits_lost_at) FROM restante_database_epoch"
 # The events of webhooks have 100 attempts. They must not hide consumers that make no progress.
 COMPLETED = "SELECT " + " + ".join(
     f"(SELECT COUNT(*) FROM {table} WHERE state = 6 AND attempts > 0 AND max_attempts < 100)"
@@ -195,7 +195,7 @@ def check_run(deployment: SystemUnderTest, *, faults: list[InjectedFault]) -> Re
     found = [*violations(calls, state), *unsettled]
     if (completed := _count_completed(deployment)) < MIN_COMPLETED:
         found.append(Violation("enough_work", f"Only {completed} events completed."))
-    if deployment.number(REWOUND):
+    if deployment.number(COMMITS_LOST):
         found.append(Violation("no_false_alarm", "The servers reported lost commits."))
     if any(set(other.rows) != set(state.rows) or other.heads != state.heads for other in others):
         found.append(

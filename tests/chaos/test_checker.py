@@ -337,7 +337,7 @@ def test_broken_build_patches_an_existing_name(name: str) -> None:
     module, patch = BROKEN[name]
     original = vars(importlib.import_module(module))
     # Subclasses take the patched methods, so that the real classes stay intact.
-    classes = {k: type(k, (original[k],), {}) for k in {"RewindCheck"} & {*original}}
+    classes = {k: type(k, (original[k],), {}) for k in {"LostCommitCheck"} & {*original}}
     members = {k: set(vars(v)) for k, v in classes.items()}
     patched = SimpleNamespace(**original | classes)
     patch(patched)

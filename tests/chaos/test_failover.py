@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from restante.errors import DatabaseRewound
+from restante.errors import CommitsLost
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
-from restante.storage.mysql.rewind import RewindDetector
+from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante.storage.transaction import Database
 from testkit.serving import RestanteCommand, Served
 from testkit.waiting import wait_until
@@ -40,8 +40,8 @@ def assert_loss_is_reported(served: Served, url: str, token: str) -> None:
         )
     with refusal.value as response:
         assert (response.code, "Retry-After" in response.headers) == (503, True)
-    assert call(f"{served.url}/health/ready") == (503, {"status": "database_rewound"})
-    wait_until(lambda: "database_rewound 1.0" in fetch_metrics(served), "the metric")
+    assert call(f"{served.url}/health/ready") == (503, {"status": "commits_lost"})
+    wait_until(lambda: "commits_lost 1.0" in fetch_metrics(served), "the metric")
     assert served.log.read_text().count("`restante db restored`") == 1
     assert "has lost committed transactions" in served.command.run("doctor").stdout
 
@@ -58,7 +58,7 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     deployment.publish()
     epoch = call(deployment.address("state"), token)[1]["epoch"]
     reader = Database(engine)  # Another host's process, which never writes.
-    reader.detect_rewinds(RewindDetector())
+    reader.detect_lost_commits(LostCommitDetector())
     reader.run(database_now)
 
     # A replica that has caught up needs no action.
@@ -101,8 +101,8 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     assert_loss_is_reported(served, read_on, token)
 
     # A process that only read the lost commits notices by itself.
-    servers.primary.execute("UPDATE restante.restante_incarnation SET rewound_at = NULL")
-    with pytest.raises(DatabaseRewound):
+    servers.primary.execute("UPDATE restante.restante_database_epoch SET commits_lost_at = NULL")
+    with pytest.raises(CommitsLost):
         reader.run(database_now)
     engine.dispose()
 

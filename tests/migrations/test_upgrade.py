@@ -130,7 +130,7 @@ def test_interrupted_first_upgrade_leaves_nothing_on_sqlite(tmp_path: Path) -> N
         assert inspect(engine).get_table_names() == []
     assert upgrade_until(engine, MIGRATIONS, last + 1)
     assert describe(engine) == describe(reference)
-    assert describe(engine)["restante_incarnation"][1] == 1
+    assert describe(engine)["restante_database_epoch"][1] == 1
     reference.dispose()
     engine.dispose()
 
@@ -146,7 +146,7 @@ def test_first_upgrade_completes_after_interruptions(
         interruptions += 1
     assert interruptions > 20
     assert describe(engine) == baseline_upgrade
-    assert baseline_upgrade["restante_incarnation"][1] == 1
+    assert baseline_upgrade["restante_database_epoch"][1] == 1
 
 
 def test_later_migration_applies_each_statement_once(engine: Engine, tmp_path: Path) -> None:

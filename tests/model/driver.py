@@ -19,7 +19,7 @@ from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import ClientStatus, set_status
-from restante.bulk.jobs import TriageAction, TriageRequest, start_job
+from restante.bulk.jobs import BulkAction, BulkRequest, start_job
 from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
@@ -413,22 +413,22 @@ class Driver:
     # Administration
 
     def redrive(self, name: str, mode: str) -> None:
-        self._triage(TriageAction.REDRIVE, [self.ids[name]], force=mode == "force")
+        self._triage(BulkAction.REDRIVE, [self.ids[name]], force=mode == "force")
 
     def amend(self, name: str, mode: str, label: str) -> None:
         payload = orjson.dumps({"label": label})
         self._triage(
-            TriageAction.AMEND, [self.ids[name]], force=mode == "force", amended_payload=payload
+            BulkAction.AMEND, [self.ids[name]], force=mode == "force", amended_payload=payload
         )
 
     def discard(self, name: str) -> None:
-        self._triage(TriageAction.DISCARD, [self.ids[name]])
+        self._triage(BulkAction.DISCARD, [self.ids[name]])
 
     def cancel_waiting(self, agent: str) -> None:
-        self._triage(TriageAction.CANCEL, WaitingFilter(recipient=self.agents[agent].public_id))
+        self._triage(BulkAction.CANCEL, WaitingFilter(recipient=self.agents[agent].public_id))
 
-    def _triage(self, action: TriageAction, chosen: Any, **options: Any) -> None:
-        request = TriageRequest(action=action, chosen=chosen, reason=REASON, **options)
+    def _triage(self, action: BulkAction, chosen: Any, **options: Any) -> None:
+        request = BulkRequest(action=action, chosen=chosen, reason=REASON, **options)
         self._run(start_job, self.admin, request)
         self.run_jobs()
 

@@ -130,7 +130,7 @@ def test_commands_leave_foreign_tables_alone(host: Host) -> None:
     target = f"sqlite:///{host.folder / 'target.db'}"
     for url, title in ((host.url, "source"), (target, "target")):
         with inspection_engine(url).begin() as connection:
-            for name in ("project", "tenant", "node", "incarnation", "restante_outbox"):
+            for name in ("project", "tenant", "node", "epoch", "restante_outbox"):
                 connection.exec_driver_sql(f"CREATE TABLE {name} (title VARCHAR(20))")
                 connection.exec_driver_sql(f"INSERT INTO {name} VALUES ('{title}')")
     foreign = inspect(inspection_engine(target)).get_table_names()

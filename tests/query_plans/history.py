@@ -49,8 +49,8 @@ HISTORY: dict[str, dict[str, Any]] = {
     "signature_nonce": {},
     "supersede_key": {},
     "tenant_history": {},
-    "triage_item": {},
-    "triage_job": {"state": "done", "finished_at": AT},
+    "bulk_job_item": {},
+    "bulk_job": {"state": "done", "finished_at": AT},
     "used_assertion": {},
 }
 """The tables that grow with use, each with the values that cannot be derived from a column's type."""

@@ -80,7 +80,7 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
     ):
         search = partial(
             list_tenant_events,
-            administrator=administrator,
+            admin=administrator,
             filters=EventFilter(**filters),
             limit=PAGE,
         )

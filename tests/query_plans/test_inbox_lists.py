@@ -132,7 +132,7 @@ def test_inbox_pages_read_few_rows(database: TestDatabase, administrator: AdminC
         ),
         ("by name", lambda s: find_agent_id_by_name(s, administrator.tenant_id, "agent-02000"), 5),
     ]
-    page = partial(list_inboxes, administrator=administrator, limit=PAGE)
+    page = partial(list_inboxes, admin=administrator, limit=PAGE)
     cases += [(by, partial(page, sort_by=by), ROWS_PER_AGENT * AGENTS) for by in InboxSort]
     cases += [
         (each, partial(page, category=each), ROWS_PER_AGENT * AGENTS) for each in InboxCategory

@@ -69,10 +69,10 @@ def test_periodic_work_does_not_grow_with_history(
         with open_world(database.url, {"instance": tmp_path}, populate=False) as world:
             costs.append(measure_periodic_work(world, inbox, tmp_path))
     short, long = costs
-    # The metrics read memory, and the rewind check runs before the measured work.
+    # The metrics read memory, and the check for lost commits runs before the measured work.
     # Any other name here is a job that had nothing to work on.
     idle = [name for name, cost in long.items() if not cost.statements]
-    assert idle == ["rewind_check", "/metrics"]
+    assert idle == ["lost_commit_check", "/metrics"]
     grown = [
         f"{name} read {short[name].rows} rows, then {cost.rows}"
         for name, cost in long.items()

@@ -90,13 +90,13 @@ def test_quarantine_pages_read_few_rows(database: TestDatabase, administrator: A
     cases += [
         (
             repr(chosen),
-            partial(causes.list_groups, administrator=administrator, filters=chosen),
+            partial(causes.list_groups, admin=administrator, filters=chosen),
             LOOK,
         )
         for chosen in rare
     ]
     for chosen in (*rare, often, FailureFilter(), FailureFilter(failure_signature=f"{1:032}")):
-        page = partial(list_quarantined, administrator=administrator, filters=chosen, limit=PAGE)
+        page = partial(list_quarantined, admin=administrator, filters=chosen, limit=PAGE)
         cases.append((f"page of {chosen}", page, LOOK))
     save_row_counts(database.engine, ["restante_event_failure"])
     for looked in ("never", "now"):

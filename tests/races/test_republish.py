@@ -22,7 +22,7 @@ def test_second_republish_waits_and_is_refused(inbox: AgentInbox) -> None:
     pass_time(inbox.database, days=31)
     inbox.retain()
     member = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    work = partial(republish, administrator=member, event_id=event, reason="again")
+    work = partial(republish, admin=member, event_id=event, reason="again")
     first = Player(inbox.database, work, holding=True)
     second = Player(inbox.database, work)
     second.wait_until_blocked()

@@ -55,7 +55,7 @@ def raised(error: Exception, *, while_handling: Exception | None = None) -> logg
             raise
     except Exception:  # noqa: BLE001 - any error has to be written
         record = logging.LogRecord("x", logging.ERROR, "", 0, "It failed.", (), sys.exc_info())
-        vars(record).update(verb="request_failed", request_id="r1", cause="ours")
+        vars(record).update(tag="request_failed", request_id="r1", cause="ours")
         return record
 
 
@@ -97,10 +97,10 @@ def test_chained_exceptions_and_sql_are_logged() -> None:
 
 def test_json_format_includes_fields_and_error() -> None:
     line = json.loads(JSON.format(raised(KeyError("planted"))))
-    assert {name: line[name] for name in ("level", "logger", "verb", "request_id", "cause")} == {
+    assert {name: line[name] for name in ("level", "logger", "tag", "request_id", "cause")} == {
         "level": "ERROR",
         "logger": "x",
-        "verb": "request_failed",
+        "tag": "request_failed",
         "request_id": "r1",
         "cause": "ours",
     }
@@ -110,7 +110,7 @@ def test_json_format_includes_fields_and_error() -> None:
 
 
 def test_fields_keep_their_types_and_cannot_forge_lines_or_other_fields() -> None:
-    fields = {"verb": "job", "name_": "sampler", "times": 3, "detail": "a status=200\nb"}
+    fields = {"tag": "job", "name_": "sampler", "times": 3, "detail": "a status=200\nb"}
     record = logging.makeLogRecord({"msg": "It failed.", **fields})
     assert TEXT.format(record).endswith(
         r'job name=sampler times=3 detail="a status=200\nb" - It failed.'

@@ -145,7 +145,7 @@ class FakeInbox:
                         "recipient_id": recipient,
                         "sequence_number": self.head,
                         "status": "pending",
-                        "reachability": {"mode": "away", "pending": 1},
+                        "presence": {"mode": "away", "pending": 1},
                     }
                 )
         self.keys[key] = (text, {"events": made})

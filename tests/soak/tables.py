@@ -65,7 +65,7 @@ AGED_COLUMNS = {
     "sign_in_link": "expires_at",
     "signing_key": "revoked_at",
     "tenant_history": "expires_at",
-    "triage_job": "finished_at",
+    "bulk_job": "finished_at",
 }
 """The time that decides when a row is deleted, for the tables that keep rows for hours or days."""
 

@@ -91,7 +91,7 @@ class Listener:
         return self.of(event)[count - 1]
 
     def wait_for_ring(self, cursor_hint: int) -> None:
-        """Wait for a doorbell notification with this hint."""
+        """Wait for a notification with this hint."""
         wait_until(
             lambda: any(f.data == {"cursor_hint": cursor_hint} for f in self.of("inbox_updated")),
             f"a notification with cursor_hint {cursor_hint}",

@@ -11,7 +11,7 @@ _ACTION_LABELS = {
     ScopeAction.CLAIM: ("Claim and acknowledge", "its events in"),
     ScopeAction.PUBLISH: ("Publish", "events to agents in"),
     ScopeAction.MEMORY: ("Write", "its own memory in"),
-    ScopeAction.CALLBACK: ("Register", "outbound webhooks for"),
+    ScopeAction.CALLBACK: ("Register", "webhook callbacks for"),
     ScopeAction.PEER_MEMORY: ("Write", "the memory of other agents in"),
 }
 
@@ -41,7 +41,7 @@ class ScopePreset:
     name: str
     title: str
     description: str
-    verbs: tuple[ScopeAction, ...]
+    actions: tuple[ScopeAction, ...]
 
 
 PRESETS = (

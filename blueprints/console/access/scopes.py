@@ -45,7 +45,7 @@ def index(session: Session) -> ResponseReturnValue:
     slugs = load_slugs(session)
     name_part = args.get("name", "").strip()[:190]
     project = args["project"] if args.get("project") in slugs else None
-    verb = args.get("verb", type=ScopeAction)
+    action = args.get("action", type=ScopeAction)
     agents, token = grants.list_agent_grants(
         session,
         admin,
@@ -53,14 +53,14 @@ def index(session: Session) -> ResponseReturnValue:
         token=args.get("page"),
         name_part=name_part,
         project=project,
-        verb=verb,
+        action=action,
     )
     return render_template(
         "console/access/scopes.html",
         agents=[(agent, grants.group_by_project(agent.grants)) for agent in agents],
-        filters={"name": name_part, "project": project, "verb": verb},
+        filters={"name": name_part, "project": project, "tag": action},
         slugs=slugs,
-        verbs=list(ScopeAction),
+        actions=list(ScopeAction),
         page_token=token,
     )
 
@@ -105,7 +105,7 @@ def show(session: Session, agent_id: str) -> Response:
         granted=granted,
         other_slugs=others[:MAX_PROJECT_ROWS],
         next_slug=next(iter(others[MAX_PROJECT_ROWS:]), None),
-        verbs=list(ScopeAction),
+        actions=list(ScopeAction),
         applied="applied" in request.args,
         may_edit=current_user.can(Permission.GRANTS_WRITE)
         and inbox.agent.status is not ClientStatus.REMOVED,
@@ -189,11 +189,11 @@ class GrantChange:
     @property
     def lines(self) -> list[tuple[str, str, str]]:
         """Triples of the kind of change, the project and the actions, removed before added."""
-        verbs: dict[tuple[str, str], list[str]] = {}
+        actions: dict[tuple[str, str], list[str]] = {}
         for change, scopes in (("removed", self.withdrawn), ("added", self.given)):
-            for project, verb in map(_split_scope, scopes):
-                verbs.setdefault((change, project), []).append(verb)
-        return [(change, project, ", ".join(names)) for (change, project), names in verbs.items()]
+            for project, action in map(_split_scope, scopes):
+                actions.setdefault((change, project), []).append(action)
+        return [(change, project, ", ".join(names)) for (change, project), names in actions.items()]
 
 
 def group_grant_changes(entries: Iterable[StoredEntry]) -> list[GrantChange]:

@@ -28,7 +28,7 @@ _UNUSUAL_BLANK = re.compile(r"(?![ \n\t]|(?<=[\u2139-\u27ff\U0001f300-\U0001faff
 _TERMS = {
     "claimed": "in progress",
     "member": "member",
-    "source": "inbound webhook",
+    "source": "webhook source",
 }
 _PLACEHOLDER = "\N{EN DASH}"
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))

@@ -18,7 +18,7 @@ from restante.coordination.assignment_listing import STATE_ORDER, list_assignmen
 from restante.coordination.assignments import OPEN_STATES, AssignmentState, cancel_assignment
 from restante.errors import EventFinal
 from restante.ids import Prefix, decode_id
-from restante.inbox.publishing.reachability import get_reachability
+from restante.inbox.publishing.presence import get_presence
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import read_inbox
@@ -113,4 +113,4 @@ def _render_assignment(
 
 def _is_offline(session: Session, agent_id: str | None) -> bool:
     raw_id = decode_id(Prefix.AGENT, agent_id or "")
-    return raw_id is not None and get_reachability(session, raw_id)["mode"] == "away"
+    return raw_id is not None and get_presence(session, raw_id)["mode"] == "away"

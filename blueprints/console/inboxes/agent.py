@@ -62,7 +62,7 @@ TABS = (
     Tab("metrics", "Metrics", "console.metrics.show", Permission.EVENTS_READ),
     Tab("grants", "Scopes", "console.scopes.show", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
-    Tab("callbacks", "Outbound webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
+    Tab("callbacks", "Webhook callbacks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
     Tab("history", "Audit log", "console.agent.history", Permission.AUDIT_READ),
     Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),

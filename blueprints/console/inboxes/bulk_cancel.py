@@ -22,7 +22,7 @@ from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_F
 from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
 from blueprints.console.quarantine.jobs import start_job_once
 from restante.bulk import jobs
-from restante.bulk.jobs import TriageAction, TriageRequest
+from restante.bulk.jobs import BulkAction, BulkRequest
 from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
@@ -100,7 +100,7 @@ def _invalid(name: str, message: str) -> forms.InvalidInput:
     return forms.InvalidInput(detail, back_url=url_for("console.events.index"))
 
 
-def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -> TriageRequest:
+def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -> BulkRequest:
     """Build the job's request. Raise NotFound or ValidationFailed for a value that is wrong."""
     filters, now = _read_filters(fields), database_now(session)
     state = next((state for state in STATES if state == filters.get("state")), None)
@@ -130,7 +130,7 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
         published_by=counted_at,
     )
     check_names(session, current_user.admin.tenant_id, chosen)
-    return TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=reason)
+    return BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=reason)
 
 
 def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:

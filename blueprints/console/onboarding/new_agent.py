@@ -121,7 +121,7 @@ def _prepare_scopes(session: Session, slugs: Sequence[str], project: str) -> lis
     preset = PRESETS_BY_NAME.get(request.form.get("preset", ""))
     if preset is None:
         raise ValidationFailed.at("/preset", "does not exist. Choose a preset from the list")
-    return [ProjectScope(project, verb) for verb in preset.verbs]
+    return [ProjectScope(project, action) for action in preset.actions]
 
 
 def _find_approval_url() -> str | None:

@@ -48,8 +48,8 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
     check_may_amend(session, admin)
     original = format_json(read_payload(session, admin, raw_id) or b"{}")
-    order = jobs.TriageRequest(
-        action=jobs.TriageAction.AMEND,
+    order = jobs.BulkRequest(
+        action=jobs.BulkAction.AMEND,
         chosen=[raw_id],
         reason=forms.read_reason(),
         force=request.form.get("force") == "yes",
@@ -85,7 +85,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     )
 
 
-def _needs_force(session: Session, admin: AdminCaller, order: jobs.TriageRequest) -> bool:
+def _needs_force(session: Session, admin: AdminCaller, order: jobs.BulkRequest) -> bool:
     try:
         return not jobs.preview_job(session, admin, replace(order, force=False)).total
     except ValidationFailed:  # The event has left the quarantine. The job will report that.

@@ -82,7 +82,7 @@ class QuarantineFilter:
 
     @property
     def target(self) -> Any:
-        """The selected event ids, or else the filter, as a triage job takes them."""
+        """The selected event ids, or else the filter, as a bulk job takes them."""
         if self.events:
             return [decode_id(Prefix.EVENT, text) for text in self.events]
         return self.filter

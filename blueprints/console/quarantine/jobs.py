@@ -25,7 +25,7 @@ PAGE_SIZE = 25
 @blueprint.get("/jobs")
 @permission_required(Permission.QUARANTINE_READ)
 def index(session: Session) -> ResponseReturnValue:
-    """List triage jobs, newest first."""
+    """List bulk jobs, newest first."""
     admin = current_user.admin
     page, token = jobs.list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
     return render_template(
@@ -91,7 +91,7 @@ def dismiss(session: Session, job_id: str) -> Response:
     return redirect(url_for(".show", job_id=job_id), 303)
 
 
-def start_job_once(session: Session, order: jobs.TriageRequest) -> Response:
+def start_job_once(session: Session, order: jobs.BulkRequest) -> Response:
     """Start a job unless this form was submitted before, and redirect to the job."""
     job_id = create_once(session, lambda: jobs.start_job(session, current_user.admin, order))
     return redirect_to_job(job_id)

@@ -53,34 +53,34 @@ INVALID_REASON = (
 @permission_required(Permission.EVENTS_REDRIVE)
 def confirm(session: Session) -> ResponseReturnValue:
     """Show a dry run of redriving the selected events."""
-    return _render_dry_run(session, jobs.TriageAction.REDRIVE)
+    return _render_dry_run(session, jobs.BulkAction.REDRIVE)
 
 
 @blueprint.post("/quarantine/redrive")
 @permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def create(session: Session) -> ResponseReturnValue:
     """Start a job that redrives the counted events."""
-    return _start_job(session, jobs.TriageAction.REDRIVE)
+    return _start_job(session, jobs.BulkAction.REDRIVE)
 
 
 @blueprint.get("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD)
 def confirm_discard(session: Session) -> ResponseReturnValue:
     """Show a dry run of discarding the selected events."""
-    return _render_dry_run(session, jobs.TriageAction.DISCARD)
+    return _render_dry_run(session, jobs.BulkAction.DISCARD)
 
 
 @blueprint.post("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM)
 def discard(session: Session) -> ResponseReturnValue:
     """Start a job that discards the counted events."""
-    return _start_job(session, jobs.TriageAction.DISCARD)
+    return _start_job(session, jobs.BulkAction.DISCARD)
 
 
-def _render_dry_run(session: Session, action: jobs.TriageAction) -> ResponseReturnValue:
+def _render_dry_run(session: Session, action: jobs.BulkAction) -> ResponseReturnValue:
     admin, draft = current_user.admin, load_triage_form(session)
     selection = _load_selection(session, draft)
-    order = jobs.TriageRequest(action=action, chosen=selection.target, reason="", canary=True)
+    order = jobs.BulkRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
         dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
@@ -183,13 +183,13 @@ def _describe_dry_run(
     }
 
 
-def _start_job(session: Session, action: jobs.TriageAction) -> ResponseReturnValue:
+def _start_job(session: Session, action: jobs.BulkAction) -> ResponseReturnValue:
     form = request.form
     if form.get("to") in TRIAGE_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
         return _show_error(session, action, INVALID_REASON, "why")
-    force = action is jobs.TriageAction.REDRIVE and form.get("force") == "yes"
+    force = action is jobs.BulkAction.REDRIVE and form.get("force") == "yes"
     expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = (
@@ -197,10 +197,10 @@ def _start_job(session: Session, action: jobs.TriageAction) -> ResponseReturnVal
             "include them. Nothing was changed."
         )
         return _show_error(session, action, error, "force")
-    if action is jobs.TriageAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
+    if action is jobs.BulkAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
         return _show_error(session, action, error, "typed")
-    order = jobs.TriageRequest(
+    order = jobs.BulkRequest(
         action=action,
         chosen=quarantine_filter.parse_selection(session, form).target,
         reason=forms.read_reason(),

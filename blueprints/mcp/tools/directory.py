@@ -26,7 +26,7 @@ def agents(
     entries = [dict(entry) for entry in page["agents"]]
     for entry in entries:
         # `last_seen_at` is left out, because it would change between the parts of a long list.
-        mode = entry.pop("reachability")["mode"]
+        mode = entry.pop("presence")["mode"]
         entry["presence"] = _PRESENCE.get(mode, mode)
         if entry["agent_id"] == context.principal.public_id:
             entry["is_you"] = True

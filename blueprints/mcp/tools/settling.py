@@ -92,14 +92,14 @@ def reject(
 
 
 def _settle(
-    context: ToolContext, handle: str, verb: str, fields: dict[str, Any], **parts: Any
+    context: ToolContext, handle: str, action: str, fields: dict[str, Any], **parts: Any
 ) -> Result:
-    """Settle a lease with `verb` and its `fields`, together with the turn's other `parts`."""
+    """Settle a lease with `action` and its `fields`, together with the turn's other `parts`."""
     with using_lease(context, handle) as lease:
         try:
             turned: dict[str, Any] = context.call(
                 "agents.commit_turn",
-                body={verb: [lease._asdict() | fields], **parts},
+                body={action: [lease._asdict() | fields], **parts},
                 headers={"Idempotency-Key": f"mcp-lease:{lease}"},
             ).content
         except IdempotencyKeyReused:
@@ -109,11 +109,11 @@ def _settle(
             ) from None
         except TurnConflict as conflict:
             part, _, error = conflict.failures[0]
-            if part == verb:
+            if part == action:
                 raise error from None
             raise _explain_conflict(conflict, parts["memory"]) from None
     context.leases[handle] = False
-    result = {name: turned[verb][0][name] for name in ("event_id", "status")}
+    result = {name: turned[action][0][name] for name in ("event_id", "status")}
     if parts:
         result["published"] = [event["event_id"] for event in turned["publish"]]
         result["versions"] = [entry["version"] for entry in turned["memory"]]

@@ -135,7 +135,7 @@ class OidcFlow:
         # A new installation has no member yet who could read the reason in the audit log.
         log.warning(
             "A sign-in through the identity provider was refused.",
-            extra={"verb": "oidc_sign_in_refused", "detail": result.detail},
+            extra={"tag": "oidc_sign_in_refused", "detail": result.detail},
         )
         if login_state.session_id is None or result.reason is oidc_users.OidcFailure.SESSION_OVER:
             return result
@@ -280,5 +280,5 @@ class _AuthorizationDenied(oidc_client.InvalidIdToken):
 def _log_provider_failure(error: oidc_client.ProviderFailed) -> None:
     log.error(
         "The request to the identity provider failed.",
-        extra={"verb": "oidc_provider_failed", "cause": error.cause, "detail": error.note},
+        extra={"tag": "oidc_provider_failed", "cause": error.cause, "detail": error.note},
     )

@@ -179,7 +179,7 @@ def _resolve_roles(
             except NotFound:
                 log.warning(
                     "An OIDC group is mapped to a tenant that does not exist.",
-                    extra={"verb": "oidc_group_without_tenant", "tenant": assignment.tenant},
+                    extra={"tag": "oidc_group_without_tenant", "tenant": assignment.tenant},
                 )
                 continue
             highest = roles.get(tenant_id, assignment.role)

@@ -86,7 +86,7 @@ def _fetch(egress: Egress, url: str, parse: Callable[[dict[str, Any]], T]) -> T 
     log.warning(
         "Could not use the metadata document or the keys of an OAuth client.",
         extra={
-            "verb": "client_document_refused",
+            "tag": "client_document_refused",
             "host": get_document_host(url),
             "cause": reason,
         },

@@ -169,12 +169,12 @@ class SigningKeys:
         return keys
 
 
-def nonces_recorded_since(incarnation_started_at: datetime | None) -> float:
+def nonces_recorded_since(epoch_started_at: datetime | None) -> float:
     """Return the Unix time from which all used nonces are on record. A restore loses older ones."""
-    if incarnation_started_at is None:
+    if epoch_started_at is None:
         return 0.0
     # Allow one second, because clients round `created` down to whole seconds.
-    return to_unix_time(incarnation_started_at) - 1
+    return to_unix_time(epoch_started_at) - 1
 
 
 def list_live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:

@@ -21,7 +21,7 @@ from restante.accounts.projects import map_receiving_scopes
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
-from restante.inbox.publishing.reachability import get_presences
+from restante.inbox.publishing.presence import get_presences
 from restante.models.accounts import Client, GrantedScope
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
@@ -74,7 +74,7 @@ def list_directory(
         if entry is not None:
             page[agent_id] = entry
     presences = get_presences(session, list(page))
-    return Page([entry | {"reachability": presences[key]} for key, entry in page.items()], token)
+    return Page([entry | {"presence": presences[key]} for key, entry in page.items()], token)
 
 
 def _scan(

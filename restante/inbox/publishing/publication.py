@@ -231,7 +231,7 @@ class Published:
 
 
 def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
-    """Return published events as the API shows them, without their recipients' reachability."""
+    """Return published events as the API shows them, without their recipients' presence."""
     agent_ids = {event.recipient_id for event in published}
     public_ids = {agent_id: encode_id(Prefix.AGENT, agent_id) for agent_id in agent_ids}
     events: list[dict[str, Any]] = []

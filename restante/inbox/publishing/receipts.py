@@ -121,7 +121,7 @@ def _find_visible(
     row = session.execute(_IN_INBOX, {"event": event_id, "tenant": producer.tenant_id}).first()
     if row is None:
         event = rows.find_event(session, event_id, without=("payload",))
-        check_visible(session, producer, event, TenantScope.EVENTS_READ, verbs=RECEIPT_ACTIONS)
+        check_visible(session, producer, event, TenantScope.EVENTS_READ, actions=RECEIPT_ACTIONS)
         return event, database_now(session)
     event = rows.LocatedEvent(
         event_id,

@@ -1,7 +1,7 @@
 """Leave a mark in the database with every commit, so that a lost commit can be noticed.
 
 Each connection has one row in `restante_commit_mark`, so transactions never wait for each other's
-marks. A transaction that changes data raises the number in that row. `rewind` checks the marks.
+marks. A transaction that changes data raises the number in that row. `lost_commits` checks the marks.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
  * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
  * prefetch.js decides how many events to claim, and outage.js pauses the claims after a handler reports an outage.
  */
-import { Doorbell, SharedDoorbell } from "./doorbell.js";
+import { NotificationListener, SharedStream } from "./stream.js";
 import { DowntimeLog } from "./downtime.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
@@ -124,7 +124,7 @@ function checkRange(name, value, min, max = Infinity) {
 }
 
 /**
- * One run of an Agent. The claim loop, the lease renewer and the doorbell run concurrently and share this object.
+ * One run of an Agent. The claim loop, the lease renewer and the notification stream run concurrently and share this object.
  * A loop that changes shared state calls notify(), which wakes the others from waitForChange().
  */
 export class Worker {
@@ -183,13 +183,13 @@ export class Worker {
   }
 
   async #runLoops() {
-    const DoorbellClass = platform.canShareStream() ? SharedDoorbell : Doorbell;
-    const doorbell = this.options.stream ? new DoorbellClass(this) : null;
-    const loops = [this.leases.run(), this.#deadlineLoop(), doorbell?.run()].map((loop) => this.#supervise(loop));
+    const StreamClass = platform.canShareStream() ? SharedStream : NotificationListener;
+    const stream = this.options.stream ? new StreamClass(this) : null;
+    const loops = [this.leases.run(), this.#deadlineLoop(), stream?.run()].map((loop) => this.#supervise(loop));
     await this.#claimLoop().catch((error) => this.fail(error));
     await this.#drain();
     this.close();
-    doorbell?.abort();
+    stream?.abort();
     await Promise.all(loops);
   }
 

@@ -1,7 +1,7 @@
 /** The API client, with one method per endpoint. types/client.d.ts documents parameters, results and errors. */
 import { ask, waitForResult } from "./ask.js";
 import { ClientCore } from "./core.js";
-import { DoorbellStream } from "./doorbell.js";
+import { NotificationStream } from "./stream.js";
 import { isObject, omitNulls, randomId } from "./encoding.js";
 import { ConfigurationError, InvalidScope, NotFound, StaleClaim, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem, parseBody } from "./http.js";
@@ -88,7 +88,7 @@ export class Client {
       stream: true,
       signal,
     });
-    return new DoorbellStream(stream, { clock: core.clock, silenceSeconds });
+    return new NotificationStream(stream, { clock: core.clock, silenceSeconds });
   }
 
   // Claiming and settling

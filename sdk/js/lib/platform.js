@@ -17,7 +17,7 @@ export const platform = {
     }
     return (...args) => globalThis.fetch(...args);
   },
-  /** Return whether the tabs of an origin can share one doorbell stream. */
+  /** Return whether the tabs of an origin can share one notification stream. */
   canShareStream: () => Boolean(globalThis.navigator?.locks && globalThis.BroadcastChannel),
   /** Turn off Node's warning about an AbortSignal with more than ten listeners. */
   allowManyListeners: () => {},

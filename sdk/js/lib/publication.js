@@ -44,7 +44,7 @@ export function toQuestion(value) {
 
 /** Give the result of a publish the fields of its only event. With several events, reading such a field throws. */
 export function addEventFields(result) {
-  for (const name of ["event_id", "recipient_id", "sequence_number", "status", "reachability", "existing"]) {
+  for (const name of ["event_id", "recipient_id", "sequence_number", "status", "presence", "existing"]) {
     const get = () => {
       if (result.events.length === 1) return result.events[0][name];
       throw new TypeError(

@@ -199,7 +199,7 @@ export class PollSchedule {
   }
 }
 
-/** Computes the delay before the doorbell stream is reopened: exponential backoff with full jitter. */
+/** Computes the delay before the notification stream is reopened: exponential backoff with full jitter. */
 export class ReconnectBackoff {
   #failures = 0;
   #random;

@@ -164,7 +164,7 @@ export interface AgentOptions {
   consumer?: string;
   /** How long stop() waits for handlers before it aborts them. Default: 20. */
   drainSeconds?: number;
-  /** Whether to listen to the doorbell stream. With false, the agent only polls. Default: true. */
+  /** Whether to listen to the notification stream. With false, the agent only polls. Default: true. */
   stream?: boolean;
   /** Called after a 410 and before claiming resumes. `state` is null if it could not be fetched. */
   recovery?(gone: CursorGone, state: wire.State | null): void | Promise<void>;

@@ -126,7 +126,7 @@ export interface TokenOptions extends CommonOptions {
 }
 
 /** An open stream of server-sent events. Iteration ends when the server closes it. */
-export interface DoorbellStream extends AsyncIterable<wire.Frame> {
+export interface NotificationStream extends AsyncIterable<wire.Frame> {
   /** The reconnection delay from the stream's `retry:` field, in milliseconds. */
   retryMs: number | null;
   /** Iteration throws TimedOut after this long without data. */
@@ -199,8 +199,8 @@ export class Client {
   forgetTokens(): void;
   /** Close the state store. It is opened again if the client is used afterwards. */
   close(): Promise<void>;
-  /** Open the doorbell stream, which signals when to claim or read. `silenceSeconds` defaults to 75. */
-  subscribe(options?: { after_cursor?: number; signal?: AbortSignal; silenceSeconds?: number }): Promise<DoorbellStream>;
+  /** Open the notification stream, which signals when to claim or read. `silenceSeconds` defaults to 75. */
+  subscribe(options?: { after_cursor?: number; signal?: AbortSignal; silenceSeconds?: number }): Promise<NotificationStream>;
   /** Update `view` to match the server. The first call fetches the whole state, and later calls fetch changes. */
   catchUp(view: MemoryView): Promise<void>;
 

@@ -9,7 +9,7 @@ export type EventStatus =
   | "scheduled" | "pending" | "claimed" | "completed" | "quarantined" | "cancelled" | "expired";
 
 export interface Producer {
-  /** "agent", "service", "source" (an inbound webhook), "member" or "server". */
+  /** "agent", "service", "source" (a webhook source), "member" or "server". */
   kind: string;
   id: string;
   name: string | null;
@@ -205,7 +205,7 @@ export interface PublishedEvent {
   sequence_number: number | null;
   /** It is quarantined if the event exceeds its project's hop limit. */
   status: EventStatus;
-  reachability?: { mode: Presence; last_seen_at: string | null; pending: number };
+  presence?: { mode: Presence; last_seen_at: string | null; pending: number };
   existing?: boolean;
 }
 
@@ -246,7 +246,7 @@ export interface DirectoryEntry {
   capabilities: string[];
   /** The projects in which the client may publish to the agent. */
   projects: string[];
-  reachability: { mode: Presence; last_seen_at: string | null };
+  presence: { mode: Presence; last_seen_at: string | null };
 }
 
 /** A task, and the rules for choosing its agent. */
@@ -417,7 +417,7 @@ export interface TurnParts extends Omit<SettleRequest, "renew"> {
   publish?: Publication[];
 }
 
-/** A message on the doorbell stream. */
+/** A message on the notification stream. */
 export type Frame =
   | { kind: "ready"; epoch: string; head: number; claimable: number; heartbeat_seconds: number }
   | { kind: "inbox_updated"; cursor_hint: number }

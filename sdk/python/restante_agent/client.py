@@ -51,9 +51,9 @@ from restante_agent.protocol.calls.base import Call
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (
-    AsyncDoorbellStream,
+    AsyncNotificationStream,
     AsyncTransport,
-    DoorbellStream,
+    NotificationStream,
     Transport,
 )
 from restante_agent.storage import state_directory
@@ -293,8 +293,8 @@ class Client(_BaseClient):
     @contextmanager
     def subscribe(
         self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
-    ) -> Iterator[DoorbellStream]:
-        """Open the doorbell, a stream of frames that announce new events. Claim or read to get them.
+    ) -> Iterator[NotificationStream]:
+        """Open a stream of frames that announce new events. Claim or read to get them.
 
         Iteration raises `TimedOut` after `silence_seconds` without data.
         """
@@ -304,7 +304,7 @@ class Client(_BaseClient):
             self._run(
                 session.exchange(Calls(session).subscribe(after_cursor=after_cursor)), streams
             )
-            yield DoorbellStream(streams[-1])
+            yield NotificationStream(streams[-1])
         finally:
             for response in streams:
                 response.close()
@@ -366,7 +366,7 @@ class Client(_BaseClient):
 
 
 class FrameStream(Protocol):
-    """An open doorbell stream, as `AsyncApi.subscribe` yields it."""
+    """An open notification stream, as `AsyncApi.subscribe` yields it."""
 
     @property
     def retry_ms(self) -> int | None: ...
@@ -434,7 +434,7 @@ class AsyncApi(_BaseClient, ABC):
     def subscribe(
         self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
     ) -> AbstractAsyncContextManager[FrameStream]:
-        """Open the doorbell stream."""
+        """Open the notification stream."""
 
 
 class AsyncClient(AsyncApi):
@@ -480,14 +480,14 @@ class AsyncClient(AsyncApi):
     @asynccontextmanager
     async def subscribe(
         self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
-    ) -> AsyncIterator[AsyncDoorbellStream]:
-        """Open the doorbell like `Client.subscribe`. Iterate over it with ``async for``."""
+    ) -> AsyncIterator[AsyncNotificationStream]:
+        """Open the notification stream like `Client.subscribe`. Iterate over it with ``async for``."""
         session = replace(self.session, read_seconds=silence_seconds)
         streams: list[httpx2.Response] = []
         try:
             request = Calls(session).subscribe(after_cursor=after_cursor)
             await self._run(session.exchange(request), streams)
-            yield AsyncDoorbellStream(streams[-1])
+            yield AsyncNotificationStream(streams[-1])
         finally:
             with anyio.CancelScope(shield=True):
                 for response in streams:
@@ -574,7 +574,7 @@ class BlockingAdapter(AsyncApi):
 
 
 class _BlockingFrameStream:
-    def __init__(self, stream: DoorbellStream) -> None:
+    def __init__(self, stream: NotificationStream) -> None:
         self._stream = stream
 
     @property

@@ -8,7 +8,7 @@ import pytest
 
 from restante.bulk import waiting_events
 from tests.blueprints.admin.test_erasure import world
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.administration import audited, faults
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -73,7 +73,7 @@ def test_job_cancels_only_events_that_existed_and_are_still_waiting(
     later = bob.publish(alice)[0]
     world.pass_time(10)
     assert alice.claim(limit=1)[0]["event_id"] == claimed["event_id"]
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
 
     job = admin.get(f"admin/jobs/{started.json['job_id']}").json
     assert (job["action"], job["state"], job["done"], job["skipped"]) == (
@@ -109,5 +109,5 @@ def test_job_cancels_an_event_whose_lease_ran_out_before_its_timer_ran(
     world.pass_time(61)
     assert bob.get(receipt).json["status"] == "pending"
     admin.post(PATH, {"filter": {"producer": "bob"}, "reason": "A faulty release."})
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert bob.get(receipt).json["status"] == "cancelled"

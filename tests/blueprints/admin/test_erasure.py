@@ -16,7 +16,7 @@ from restante.ids import Prefix, decode_id
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.models.inbox import InboxEvent
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
 from tests.blueprints.support.administration import audited, change, faults, step
 from tests.blueprints.support.assignments import assign, read
@@ -53,7 +53,7 @@ ERASED_COLUMNS = {
     "room_post": "content",
     "schedule": "event_fields payload",
     "scheduled_event": "envelope payload",
-    "triage_job": "amended_payload",
+    "bulk_job": "amended_payload",
 }
 """The columns that can hold an agent's data. `fill_every_column` puts a marker into each."""
 
@@ -82,7 +82,7 @@ OTHER_COLUMNS = {
     "principal": "name",
     "schedule": "cron delayed_reason event_type name paused_reason",
     "scheduled_event": "options sender type",
-    "triage_job": "actor_id position reason",
+    "bulk_job": "actor_id position reason",
 }
 """Columns of the erased tables that hold names, settings, totals or a member's own input."""
 
@@ -272,7 +272,7 @@ def test_batch_that_another_worker_has_done_is_rolled_back(
 
     with pytest.raises(BatchConflict):
         world.state.database.run(lambda session: run_batch(session, job_id, erase=race))
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert admin.get(f"admin/jobs/job_{job_id.hex()}").json["state"] == "completed"
 
 
@@ -347,7 +347,7 @@ def test_an_amended_event_and_its_correction_are_erased_together(
     settle(alice, claim_one(alice), "reject", reason=MARKER)
     amend = {"event_ids": [original["event_id"]], "amend": {"payload": {"fixed": MARKER}}}
     assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     pair = [original, claim_one(alice)]
     settle(alice, pair[1], "reject", reason=MARKER)
     assert erase(admin, pair[erased])["copies"] == [pair[1 - erased]["event_id"]]
@@ -428,7 +428,7 @@ def test_agent_erasure_finds_a_report_that_has_outlived_its_event(
     apply_retention(world, after_days=366)
     assert find_marker(world.state.database, MARKER) == {"event_content.payload"}
     start_erasure(admin, alice)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert find_marker(world.state.database, MARKER) == set()
     assert find_marker(world.state.database, "stays") == {"event_content.payload"}
     assert len(admin.get("admin/quarantine").json["events"]) == 2

@@ -39,7 +39,7 @@ def rejected_work(world: World, agent: Caller) -> str:
     return str(created["event_id"])
 
 
-def run_triage_jobs(world: World) -> None:
+def run_bulk_jobs(world: World) -> None:
     while make_job("triage", world.state.database).run_once().get("more"):
         pass
 
@@ -73,7 +73,7 @@ def test_failures_are_grouped_counted_and_redriven(
         "running",
         2,
     )
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     job = triager.get(f"{ADMIN}/jobs/{created.json['job_id']}").json
     assert (job["state"], job["done"], job["skipped"]) == ("completed", 2, 0)
     assert job["actor"] == {"kind": "service", "id": triager.id}
@@ -87,7 +87,7 @@ def test_discard_by_event_ids(world: World, alice: Caller, bob: Caller, triager:
     ids = quarantine_events(alice, bob, "x", "y")
     created = triager.post(f"{ADMIN}/quarantine/discard", {"event_ids": [ids[1]], "reason": "junk"})
     assert created.status_code == 202
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert alice.get(f"A/inbox/{ids[1]}").json["status"] == "cancelled"
     assert alice.get(f"A/inbox/{ids[0]}").json["status"] == "quarantined"
 
@@ -103,7 +103,7 @@ def test_amend_creates_a_new_event_and_cancels_the_old(
         {"event_ids": [old], "reason": "a slip", "amend": {"payload": {"n": 2}}},
     )
     assert (created.status_code, created.json["action"]) == (202, "amend")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     (event,) = alice.claim()
     assert (event["corrects"], event["payload"], event["title"]) == (old, {"n": 2}, "Prices")
     assert event["producer"]["id"] == triager.id
@@ -117,7 +117,7 @@ def test_cancelled_job_reports_its_state_and_progress(
     created = triager.post(
         f"{ADMIN}/quarantine/redrive", {"filter": {}, "reason": "r", "stagger_seconds": 60}
     ).json
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     ended = triager.post(f"{ADMIN}/jobs/{created['job_id']}/cancel")
     assert (ended.status_code, ended.json["state"], ended.json["done"]) == (200, "cancelled", 1)
 
@@ -133,7 +133,7 @@ def test_canary_redrive_waits_for_the_first_event(
         None,
         None,
     )
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     (event,) = alice.claim(limit=10)
     reported = triager.get(f"{ADMIN}/jobs/{created['job_id']}").json
     assert (reported["state"], reported["done"], reported["canary_event_id"]) == (
@@ -143,7 +143,7 @@ def test_canary_redrive_waits_for_the_first_event(
     )
     alice.post(f"A/inbox/{ids[0]}/ack", {"claim_generation": event["claim_generation"]})
     world.pass_time(2)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert triager.get(f"{ADMIN}/jobs/{created['job_id']}").json["state"] == "completed"
     assert [e["event_id"] for e in alice.claim(limit=10)] == ids[1:]
 

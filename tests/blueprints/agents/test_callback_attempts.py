@@ -99,7 +99,7 @@ def test_callback_reports_circuit_state_and_suspension(
     assert (reported["circuit"], reported["failures"]) == ("open", 1)
     assert reported["failing_since"] < reported["next_try_at"]
     (created,) = admin.publish(webhook_agent)
-    assert created["reachability"]["mode"] != "callback"
+    assert created["presence"]["mode"] != "callback"
     decided(admin, callback_id, "suspend")
     reported = webhook_agent.get(path).json
     assert reported["suspended_at"] is not None
@@ -117,4 +117,4 @@ def test_callback_reports_circuit_state_and_suspension(
         None,
         0,
     )
-    assert admin.publish(webhook_agent)[0]["reachability"]["mode"] == "callback"
+    assert admin.publish(webhook_agent)[0]["presence"]["mode"] == "callback"

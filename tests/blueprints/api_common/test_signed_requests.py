@@ -18,7 +18,7 @@ from restante.audit.listing import list_entries
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.models.accounts import Tenant
 from restante.models.auth import Credential
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage.clock import database_now
 from testkit.signer import Signer, public_jwk
 from tests.blueprints.support.signed_requests import (
@@ -252,7 +252,7 @@ def test_signatures_from_before_a_restore_count_as_replayed(
     """A restore loses nonces, so any earlier signature may have been used."""
     earlier = int(time.time()) - 10
     assert signed(alice, signer, "GET", "A/inbox/stats", created=earlier).status_code == 200
-    world.state.database.run(incarnation.begin)
+    world.state.database.run(epochs.begin)
     before = signed(alice, signer, "GET", "A/inbox/stats", created=earlier)
     assert status_and_slug(before) == (401, "signature-nonce-replayed")
     after = signed(alice, signer, "GET", "A/inbox/stats", created=int(time.time()) + 2)

@@ -65,7 +65,7 @@ def test_only_admins_are_asked_to_approve_a_webhook(world: World) -> None:
     registered(world.agent("acme", "builder", verbs("main", "read", "claim", "callback")))
     assert list_items(world) == []
     assert list_items(world, Role.TENANT_ADMIN) == [
-        ("Outbound webhook pending approval", "builder")
+        ("Webhook callback pending approval", "builder")
     ]
 
 

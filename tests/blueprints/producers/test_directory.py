@@ -55,7 +55,7 @@ def test_directory_lists_only_agents_and_projects_that_the_caller_can_reach(
             "description": "Hi",
             "capabilities": ["a"],
             "projects": ["main"],
-            "reachability": {"mode": "away", "last_seen_at": None},
+            "presence": {"mode": "away", "last_seen_at": None},
         }
     ]
     assert list_pages(alice, capability="A") == [[]]

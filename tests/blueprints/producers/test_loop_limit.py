@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.administration import administrator, audited
 from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, verbs
@@ -104,7 +104,7 @@ def test_assignment_beyond_the_limit_is_unroutable_until_a_member_continues_it(
         "admin/quarantine/redrive", {"event_ids": [created["event_id"]], "reason": "ok"}
     )
     assert response.status_code == 202, response.text
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert bob.get("A/inbox").json["events"][-1]["hops"] == 0
     settle(bob, "ack")
     assert read(alice, created)["state"] == "completed"

@@ -30,9 +30,9 @@ from werkzeug.test import create_environ
 
 from app import create_app
 from restante.notifications.hub import Deduplicator
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage import sqlite_statements
-from restante.storage.mysql.rewind import RewindDetector
+from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante_server.config import Settings
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.notifications import NotificationPollJob
@@ -126,8 +126,8 @@ class _Server:
         database = self._database = state.database
         self._work: Work | None = None
         self._pass_time(0)
-        database.run(incarnation.current)
-        database.detect_rewinds(RewindDetector())
+        database.run(epochs.current)
+        database.detect_lost_commits(LostCommitDetector())
         poll = NotificationPollJob(database, state.hub, Deduplicator())
         jobs = [poll, *make_process_jobs(database, state), *make_maintenance_jobs(database)]
         # The passes of "stats" differ from each other, whatever the traffic.

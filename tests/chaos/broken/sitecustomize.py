@@ -136,13 +136,13 @@ def refund_failed_runs(resume: Any) -> None:
     resume.ClaimRuns = lambda held, *_: describe(held)
 
 
-def no_rewind_check(rewind: Any) -> None:
+def no_lost_commit_check(lost_commits: Any) -> None:
     """Keep serving a database that has lost commits."""
-    rewind.RewindCheck.verify = lambda *_: None
+    lost_commits.LostCommitCheck.verify = lambda *_: None
 
 
 BROKEN = {
-    "no_rewind_check": ("restante.storage.mysql.rewind", no_rewind_check),
+    "no_lost_commit_check": ("restante.storage.mysql.lost_commits", no_lost_commit_check),
     "stale_ordering_keys": ("restante.inbox.publishing.requests", stale_ordering_keys),
     "refund_failed_runs": ("restante.inbox.leasing.resume", refund_failed_runs),
     "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),

@@ -89,7 +89,7 @@ def test_agents_are_listed_by_name_with_grants(tenant: Tenant) -> None:
                 return found
 
     assert set(listed()) == {both.id, narrow.id}
-    assert listed(verb=ScopeAction.CLAIM) == [both.id]
+    assert listed(action=ScopeAction.CLAIM) == [both.id]
     assert listed(project="p") == [both.id]
-    assert listed(project="p", verb=ScopeAction.MEMORY) == []
+    assert listed(project="p", action=ScopeAction.MEMORY) == []
     assert listed(name_part=narrow.agent.name) == [narrow.id]

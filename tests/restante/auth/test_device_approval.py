@@ -106,7 +106,7 @@ def test_review_offers_all_grants_by_default(
     for logins in (0, 1):
         started = waiting(database, dock)
         found = database.run(
-            lambda s, c=started.user_code: find_device_request(s, c, operator=operator)
+            lambda s, c=started.user_code: find_device_request(s, c, member=operator)
         )
         assert found is not None
         seen = database.run(lambda s, f=found: review_device(s, tenant.id, f, principal_id=dock))
@@ -157,7 +157,7 @@ def test_wrong_codes_are_also_rate_limited_by_address(
     )
     for _ in range(10):
         assert (
-            database.run(lambda s: find_device_request(s, "BCDFG", operator=operator, audit=FROM))
+            database.run(lambda s: find_device_request(s, "BCDFG", member=operator, audit=FROM))
             is None
         )
     with pytest.raises(RateLimited):
@@ -165,7 +165,7 @@ def test_wrong_codes_are_also_rate_limited_by_address(
     assert database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague)) is None
     database.clock_offset += timedelta(seconds=61)
     assert (
-        database.run(lambda s: find_device_request(s, "BCDFG", operator=operator, audit=FROM))
+        database.run(lambda s: find_device_request(s, "BCDFG", member=operator, audit=FROM))
         is None
     )
 

@@ -27,7 +27,7 @@ from restante.crypto import DecryptionFailed
 from restante.errors import NotFound
 from restante.models.audit import AuditEntry
 from restante.models.auth import ServerKey
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage.clock import database_now
 from restante_server.jobs.base import JobGroup
 from testkit.factories import pass_time
@@ -45,7 +45,7 @@ AFTER_PUBLICATION = PUBLICATION_DELAY.total_seconds() + 1
 @pytest.fixture
 def keys(database: TestDatabase) -> TokenKeys:
     """Return the token keys of a process that has created the first key."""
-    database.run(incarnation.current)
+    database.run(epochs.current)
     created = TokenKeys("https://mail.example", SECRETS)
     database.run(created.ensure_signing_key)
     return created

@@ -14,7 +14,7 @@ from restante.auth.server_keys import TokenKeys
 from restante.crypto import DecryptionFailed
 from restante.ids import new_id
 from restante.models.auth import ServerKey
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
@@ -27,7 +27,7 @@ CLIENT = AuthenticatedClient(new_id(), new_id(), PrincipalKind.AGENT, new_id())
 
 @pytest.mark.all_databases
 def test_concurrent_workers_create_one_key(database: TestDatabase) -> None:
-    database.run(incarnation.current)
+    database.run(epochs.current)
     workers = [TokenKeys(ISSUER, [SECRET]) for _ in range(6)]
     with ThreadPoolExecutor(6) as pool:
         issued = list(pool.map(lambda w: database.run(lambda s: w.issue(s, CLIENT, [])), workers))

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import select
 
 from restante.bulk import jobs, remaining
-from restante.bulk.jobs import JobState, TriageAction
+from restante.bulk.jobs import BulkAction, JobState
 from restante.bulk.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
 from restante.inbox import cancel
 from restante.inbox.failures import Failure
@@ -115,7 +115,7 @@ def test_job_can_be_cancelled_while_awaiting_canary(inbox: AgentInbox) -> None:
 
 def test_discard_job_has_no_canary(inbox: AgentInbox) -> None:
     ids = poison(inbox, 2)
-    start(inbox, order(EVERYTHING, TriageAction.DISCARD, canary=True))
+    start(inbox, order(EVERYTHING, BulkAction.DISCARD, canary=True))
     work_off(inbox)
     assert [inbox.state(e) for e in ids] == [State.CANCELLED] * 2
 
@@ -161,7 +161,7 @@ def test_release_without_error_stops_the_canary_timer(inbox: AgentInbox) -> None
 
 def test_waiting_job_does_not_block_other_jobs(inbox: AgentInbox) -> None:
     _, ids = start_canary_job(inbox)
-    start(inbox, order([ids[2]], TriageAction.DISCARD))
+    start(inbox, order([ids[2]], BulkAction.DISCARD))
     work_off(inbox)
     assert inbox.state(ids[2]) is State.CANCELLED
 
@@ -208,7 +208,7 @@ def test_stopped_job_is_continued_once_with_its_remaining_events(inbox: AgentInb
 def test_stopped_job_is_closed_when_other_jobs_resolve_its_events(inbox: AgentInbox) -> None:
     job_id, ids = stop_canary_job(inbox)
     for event_ids, expected in ((ids[1:3], [job_id]), (ids[3:], [])):
-        start(inbox, order(event_ids, TriageAction.DISCARD))
+        start(inbox, order(event_ids, BulkAction.DISCARD))
         work_off(inbox)
         assert list_stopped(inbox) == expected
 
@@ -217,7 +217,7 @@ def test_old_job_is_pruned_with_its_remaining_events(inbox: AgentInbox) -> None:
     stop_canary_job(inbox)
     for days, expected in ((29, 0), (2, 1)):
         pass_time(inbox.database, days=days)
-        assert make_job("pruner", inbox.database).run_once()["triage_job"] == expected
+        assert make_job("pruner", inbox.database).run_once()["bulk_job"] == expected
     for table in (BulkJob.__table__, BulkJobItem.__table__):
         assert inbox.run(lambda s, table=table: s.execute(select(table)).all()) == []
 

@@ -1,4 +1,4 @@
-"""Test bulk triage jobs and quarantine listings."""
+"""Test bulk bulk jobs and quarantine listings."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from restante.audit.listing import list_entries
 from restante.bulk import jobs
-from restante.bulk.jobs import JobState, TriageAction
+from restante.bulk.jobs import BulkAction, JobState
 from restante.bulk.runner import JOB_BATCH_SIZE, lease_job, run_batch
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
@@ -162,9 +162,9 @@ def test_archived_event_is_skipped(inbox: AgentInbox) -> None:
 
 
 @pytest.mark.parametrize("stagger", [0, 60])
-@pytest.mark.parametrize("action", [TriageAction.REDRIVE, TriageAction.DISCARD])
+@pytest.mark.parametrize("action", [BulkAction.REDRIVE, BulkAction.DISCARD])
 def test_event_quarantined_again_is_skipped(
-    inbox: AgentInbox, action: TriageAction, stagger: int
+    inbox: AgentInbox, action: BulkAction, stagger: int
 ) -> None:
     first, other = poison(inbox, 2)
     job_id = start(inbox, order(EVERYTHING, action, stagger_seconds=stagger))
@@ -234,7 +234,7 @@ def test_each_action_requires_its_permission(inbox: AgentInbox) -> None:
     nobody = replace(reader, scopes=frozenset({TenantScope.EVENTS_READ}))
     refused = [
         (reader, lambda s, a: jobs.start_job(s, a, order(EVERYTHING))),
-        (reader, lambda s, a: jobs.preview_job(s, a, order(EVERYTHING, TriageAction.DISCARD))),
+        (reader, lambda s, a: jobs.preview_job(s, a, order(EVERYTHING, BulkAction.DISCARD))),
         (reader, lambda s, a: jobs.cancel_job(s, a, job_id)),
         (nobody, lambda s, a: jobs.read_job(s, a, job_id)),
         (nobody, lambda s, a: list_groups(s, a, EVERYTHING)),
@@ -250,7 +250,7 @@ def test_an_amended_event_takes_the_place_of_the_old_one(inbox: AgentInbox) -> N
     ids = poison(
         inbox, 1, priority=7, correlation_id="c", ordering_key="k", report=frozenset({"cancelled"})
     )
-    wanted = order(ids, TriageAction.AMEND, amended_payload=b'{"a": 2}')
+    wanted = order(ids, BulkAction.AMEND, amended_payload=b'{"a": 2}')
     job_id = start(inbox, wanted)
     work_off(inbox)
     assert read(inbox, job_id).done == 1
@@ -303,7 +303,7 @@ def test_list_includes_payloads_and_paginates(inbox: AgentInbox) -> None:
 
 def test_a_work_assignment_is_not_amended(inbox: AgentInbox) -> None:
     ids = poison(inbox, 1, type="work_assignment")
-    wanted = order(ids, TriageAction.AMEND, amended_payload=b"{}")
+    wanted = order(ids, BulkAction.AMEND, amended_payload=b"{}")
     for verb in (jobs.preview_job, jobs.start_job):
         with unchanged(inbox.database), pytest.raises(ValidationFailed) as refused:
             inbox.run(lambda s, v=verb: v(s, admin_of(inbox.tenant), wanted))

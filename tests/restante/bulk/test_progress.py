@@ -1,11 +1,11 @@
-"""Test progress reports for running triage jobs."""
+"""Test progress reports for running bulk jobs."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.bulk import progress as module
-from restante.bulk.jobs import TriageAction
+from restante.bulk.jobs import BulkAction
 from restante.bulk.progress import JobProgress, list_job_progress
 from restante.errors import InsufficientScope
 from restante.quarantine.selection import FailureFilter
@@ -44,7 +44,7 @@ def test_running_job_reports_remaining_matching_events(inbox: AgentInbox) -> Non
 
 def test_progress_excludes_events_that_left_or_reentered(inbox: AgentInbox) -> None:
     first, second, _ = poison(inbox, 3)
-    start(inbox, order(EVERYTHING, TriageAction.DISCARD, stagger_seconds=60))
+    start(inbox, order(EVERYTHING, BulkAction.DISCARD, stagger_seconds=60))
     inbox.discard(first)
     inbox.redrive(second)
     inbox.fail(inbox.take_one())

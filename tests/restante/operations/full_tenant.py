@@ -54,7 +54,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
     "schedule": [{"delayed_reason": None}],
     "sign_in_link": [{"purpose": "invite"}],
     "signing_key": [{"public_jwk": None}],
-    "triage_job": [
+    "bulk_job": [
         {"action": "discard", "state": "running", "actor_kind": "command"}
         | dict.fromkeys(("finished_at", "canary_id"))
     ],

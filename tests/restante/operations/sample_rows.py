@@ -37,7 +37,7 @@ FITTING: dict[str, dict[str, Any]] = {
     "restante_sign_in_link": {"purpose": "invite"},
     "restante_signing_key": {"public_jwk": None},
     "restante_tenant": {"status": "active"},
-    "restante_triage_job": {"state": "running", "finished_at": None},
+    "restante_bulk_job": {"state": "running", "finished_at": None},
 }
 
 

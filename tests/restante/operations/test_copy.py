@@ -15,9 +15,9 @@ from restante.models.coordination import MemoryEntry
 from restante.models.inbox import EventContent, InboxEvent
 from restante.models.stats import Sample
 from restante.operations import copy as copying
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.operations.copy import SKIPPED_TABLES, CopyError, copied_tables, copy
-from restante.operations.incarnation import HalfCopied
+from restante.operations.epochs import HalfCopied
 from restante.storage.engine import make_engine
 from restante_server import migrate
 from testkit.factories import make_tenant
@@ -34,14 +34,14 @@ def source_database(tmp_path: Path) -> Iterator[TestDatabase]:
     """Return the embedded SQLite database to copy from."""
     url, engine = create_with_tables("sqlite", "old", tmp_path)
     database = TestDatabase("sqlite", url, engine)
-    database.run(incarnation.advance)
+    database.run(epochs.advance)
     yield database
     engine.dispose()
 
 
 def move(source_database: TestDatabase, new: TestDatabase) -> dict[str, Any]:
     def work(session: Session) -> dict[str, Any]:
-        history = copying.load_incarnation_row(session)
+        history = copying.load_epoch_row(session)
         found = copy(session, new, lambda _: None)
         new.run(lambda s: copying.finish(s, history))
         return {name: content.rows for name, content in found.items()}
@@ -85,8 +85,8 @@ def test_every_table_is_copied_unchanged(
     fill(source_database)
     before = snapshot(source_database)
     counts = move(source_database, database)
-    # the incarnation and tables outside the snapshot are checked separately
-    assert {*counts, "restante_incarnation", *(table.name for table in SKIPPED_TABLES)} == set(
+    # the epoch and tables outside the snapshot are checked separately
+    assert {*counts, "restante_database_epoch", *(table.name for table in SKIPPED_TABLES)} == set(
         metadata.tables
     )
     assert all(counts.values())
@@ -151,11 +151,11 @@ def test_interrupted_copy_blocks_serving_and_resumes(
     with pytest.raises(ConnectionResetError):
         move(source_database, database)
     with pytest.raises(HalfCopied, match="again"):
-        database.run(incarnation.current)
+        database.run(epochs.current)
     monkeypatch.setattr(copying, "_insert", real)
     move(source_database, database)
     assert snapshot(database) == snapshot(source_database)
-    assert database.run(incarnation.current) == source_database.run(incarnation.current)
+    assert database.run(epochs.current) == source_database.run(epochs.current)
 
 
 def test_non_empty_target_is_rejected_and_unchanged(
@@ -173,7 +173,7 @@ def test_partial_copy_of_another_source_is_rejected(
     source_database: TestDatabase, database: TestDatabase
 ) -> None:
     source_database.run(lambda session: copy(session, database, lambda _: None))
-    source_database.run(incarnation.advance)  # the source was used again
+    source_database.run(epochs.advance)  # the source was used again
     with pytest.raises(CopyError, match="made before the source changed"):
         move(source_database, database)
 
@@ -207,7 +207,7 @@ def test_copy_back_from_server_to_sqlite(
     inbox = make_tenant(database).agent()
     create_event_in_every_state(inbox)
     fill(database)
-    database.run(incarnation.current)
+    database.run(epochs.current)
     before = snapshot(database)
     empty_tables(source_database.engine)
     move(database, source_database)

@@ -23,7 +23,7 @@ from restante.ids import new_id
 from restante.models import metadata
 from restante.models.auth import Credential, ServerKey, SigningKey
 from restante.models.members import OidcTransaction
-from restante.operations import incarnation, reencrypt
+from restante.operations import epochs, reencrypt
 from restante.operations.reencrypt import (
     ENCRYPTED_COLUMNS,
     EncryptedColumn,
@@ -90,7 +90,7 @@ def test_every_encrypted_column_is_registered() -> None:
 
 
 def test_server_keys_are_reencrypted(database: TestDatabase) -> None:
-    database.run(incarnation.current)
+    database.run(epochs.current)
     old = TokenKeys("https://mail.example", [OLD])
     database.run(old.ensure_signing_key)
     database.run(
@@ -219,7 +219,7 @@ def test_concurrent_runs_reencrypt_each_row_once(database: TestDatabase) -> None
 
 
 def test_a_removed_key_is_not_brought_back(database: TestDatabase) -> None:
-    database.run(incarnation.current)
+    database.run(epochs.current)
     database.run(TokenKeys("https://mail.example", [OLD]).ensure_signing_key)
     database.run(lambda s: s.execute(delete(ServerKey)))
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 0, 0, ())

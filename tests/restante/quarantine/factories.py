@@ -1,11 +1,11 @@
-"""Helpers that create quarantined events and run triage jobs."""
+"""Helpers that create quarantined events and run bulk jobs."""
 
 from __future__ import annotations
 
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk import jobs
-from restante.bulk.jobs import TriageAction, TriageRequest
+from restante.bulk.jobs import BulkAction, BulkRequest
 from restante.inbox.failures import Failure
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.selection import FailureFilter
@@ -30,11 +30,11 @@ def poison(inbox: AgentInbox, count: int, *, message: str = "bad 1", **members) 
     return ids
 
 
-def order(chosen, action: TriageAction = TriageAction.REDRIVE, **members) -> TriageRequest:
-    return TriageRequest(action=action, chosen=chosen, reason="the disk is larger now", **members)
+def order(chosen, action: BulkAction = BulkAction.REDRIVE, **members) -> BulkRequest:
+    return BulkRequest(action=action, chosen=chosen, reason="the disk is larger now", **members)
 
 
-def start(inbox: AgentInbox, wanted: TriageRequest) -> bytes:
+def start(inbox: AgentInbox, wanted: BulkRequest) -> bytes:
     return inbox.run(lambda s: jobs.start_job(s, admin_of(inbox.tenant), wanted))
 
 
@@ -43,7 +43,7 @@ def read(inbox: AgentInbox, job_id: bytes) -> jobs.TriageJob:
 
 
 def work_off(inbox: AgentInbox) -> int:
-    """Run triage jobs until none is due."""
+    """Run bulk jobs until none is due."""
     worker, did = make_job("triage", inbox.database), 0
     while (done := worker.run_once()).get("more"):
         did += done["events"]

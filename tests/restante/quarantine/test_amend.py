@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import update
 
 from restante.bulk import jobs
-from restante.bulk.jobs import TriageAction
+from restante.bulk.jobs import BulkAction
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
 from restante.models.inbox import Inbox
@@ -26,8 +26,8 @@ from tests.restante.quarantine.factories import (
 from tests.restante.snapshot import unchanged
 
 
-def amendment(event_id: bytes, **members) -> jobs.TriageRequest:
-    return order([event_id], TriageAction.AMEND, amended_payload=b'{"currency":"EUR"}', **members)
+def amendment(event_id: bytes, **members) -> jobs.BulkRequest:
+    return order([event_id], BulkAction.AMEND, amended_payload=b'{"currency":"EUR"}', **members)
 
 
 @pytest.mark.parametrize("cancelled", [False, True])

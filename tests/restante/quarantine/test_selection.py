@@ -1,4 +1,4 @@
-"""Test which quarantined events a triage job selects."""
+"""Test which quarantined events a bulk job selects."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import update
 
 from restante.bulk import jobs
-from restante.bulk.jobs import JobState, TriageAction
+from restante.bulk.jobs import BulkAction, JobState
 from restante.errors import ValidationFailed
 from restante.ids import new_id
 from restante.inbox import failures
@@ -68,7 +68,7 @@ def test_a_discard_job_needs_no_force(inbox: AgentInbox) -> None:
     ids = [inbox.publish(ordering_key="k").event_id for _ in range(2)]
     inbox.reject(inbox.take_one())
     inbox.ack(inbox.take_one())
-    start(inbox, order(EVERYTHING, TriageAction.DISCARD))
+    start(inbox, order(EVERYTHING, BulkAction.DISCARD))
     work_off(inbox)
     assert [inbox.state(e) for e in ids] == [State.CANCELLED, State.COMPLETED]
 
@@ -76,7 +76,7 @@ def test_a_discard_job_needs_no_force(inbox: AgentInbox) -> None:
 def test_superseded_events_are_excluded_from_redrive(inbox: AgentInbox) -> None:
     gone, other = poison(inbox, 2)
     inbox.run(lambda s: failures.mark_superseded(s, gone, new_id()))
-    for action, meant in ((TriageAction.REDRIVE, 1), (TriageAction.DISCARD, 2)):
+    for action, meant in ((BulkAction.REDRIVE, 1), (BulkAction.DISCARD, 2)):
         asked = order(EVERYTHING, action, force=True)
         result = inbox.run(
             lambda s, asked=asked: jobs.preview_job(s, admin_of(inbox.tenant), asked)
@@ -87,7 +87,7 @@ def test_superseded_events_are_excluded_from_redrive(inbox: AgentInbox) -> None:
     (fault,) = refused.value.members["errors"]
     assert fault["pointer"] == "/event_ids/1"
     assert "superseded_by" in fault["detail"]
-    start(inbox, order([gone], TriageAction.DISCARD))
+    start(inbox, order([gone], BulkAction.DISCARD))
     work_off(inbox)
     assert inbox.state(gone) is State.CANCELLED
 
@@ -117,9 +117,9 @@ def test_events_of_removed_agent_are_not_redriven(inbox: AgentInbox) -> None:
     work_off(inbox)
     assert [inbox.state(event_id) for event_id in (left, late[0])] == [State.QUARANTINED] * 2
     with pytest.raises(ValidationFailed) as refused:
-        start(inbox, order([left], TriageAction.AMEND, amended_payload=b"{}"))
+        start(inbox, order([left], BulkAction.AMEND, amended_payload=b"{}"))
     assert "Discard the event" in refused.value.members["errors"][0]["detail"]
-    discard = order(EVERYTHING, TriageAction.DISCARD)
+    discard = order(EVERYTHING, BulkAction.DISCARD)
     result = inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), discard))
     assert (result.matched, result.removed, result.total) == (2, None, 2)
     start(inbox, discard)
@@ -127,12 +127,12 @@ def test_events_of_removed_agent_are_not_redriven(inbox: AgentInbox) -> None:
     assert inbox.state(left) is State.CANCELLED
 
 
-@pytest.mark.parametrize("action", [TriageAction.REDRIVE, TriageAction.AMEND])
+@pytest.mark.parametrize("action", [BulkAction.REDRIVE, BulkAction.AMEND])
 def test_event_is_skipped_if_agent_is_removed_during_job(
-    inbox: AgentInbox, action: TriageAction
+    inbox: AgentInbox, action: BulkAction
 ) -> None:
     (event_id,) = poison(inbox, 1)
-    payload = b'{"n":1}' if action is TriageAction.AMEND else None
+    payload = b'{"n":1}' if action is BulkAction.AMEND else None
     job_id = start(inbox, order([event_id], action, force=True, amended_payload=payload))
     remove(inbox)
     work_off(inbox)

@@ -87,7 +87,7 @@ def test_old_unfinished_events_are_on_the_first_page(
     for _ in range(3):
         inbox.cancel(inbox.publish().event_id)
     administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    search = partial(event_search.list_tenant_events, administrator=administrator, limit=7)
+    search = partial(event_search.list_tenant_events, admin=administrator, limit=7)
     for status, event_id in expected.items():
         page = inbox.run(partial(search, filters=EventFilter(status=status)))
         assert ([event.key.event_id for event in page.events], page.searched_to) == (
@@ -100,7 +100,7 @@ def test_values_of_scheduled_events_are_found(database: TestDatabase, inbox: Age
     inbox.publish(type="yearly.report", ordering_key='Yearly "ü"', delay_seconds=3_600)
     make_tenant(database).agent().publish(type="yearly.foreign", delay_seconds=3_600)
     administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    search = partial(find_event_values, administrator=administrator, limit=5)
+    search = partial(find_event_values, admin=administrator, limit=5)
     assert inbox.run(partial(search, text="EARLY")).by_field["type"] == ["yearly.report"]
     assert inbox.run(partial(search, text='yearly "ü')).by_field["ordering_key"] == ['Yearly "ü"']
 

@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 from sqlalchemy import select
 
 from restante.models.audit import AuditEntry
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante_server.cli.main import main
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import World, open_world
@@ -59,5 +59,5 @@ def cli(
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))
     monkeypatch.setenv("RESTANTE_SECRET_KEY", SECRET_KEY)
     with open_world(migrated_database_url, {}) as world:
-        world.state.database.run(incarnation.current)  # Emptying the tables deleted this row.
+        world.state.database.run(epochs.current)  # Emptying the tables deleted this row.
         yield Cli(world)

@@ -15,7 +15,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.exc import DBAPIError
 
 from restante.auth.server_keys import TokenKeys
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage.diagnostics import Finding, check_server
 from restante.storage.engine import make_engine
 from restante_server.app_root import MIGRATIONS
@@ -152,12 +152,12 @@ def test_restored_database_is_fatal(
     run_doctor: Callable[..., Doctor], migrated_on: Callable[[str], str], tmp_path: Path
 ) -> None:
     url = migrated_on("sqlite")
-    present = TestDatabase("sqlite", url, make_engine(url)).run(incarnation.current)
+    present = TestDatabase("sqlite", url, make_engine(url)).run(epochs.current)
     (tmp_path / "instance").mkdir()
-    incarnation.save_seen(
+    epochs.save_seen(
         tmp_path / "instance", url, replace(present, checkpoint=present.checkpoint + 5)
     )
-    assert fatal_subjects(run_doctor(url)) == ["incarnation"]
+    assert fatal_subjects(run_doctor(url)) == ["epoch"]
 
 
 def test_lost_commits_are_fatal(
@@ -165,10 +165,10 @@ def test_lost_commits_are_fatal(
 ) -> None:
     url = migrated_on("sqlite")
     database = TestDatabase("sqlite", url, make_engine(url))
-    database.run(incarnation.current)
-    database.run(incarnation.mark_rewound)
+    database.run(epochs.current)
+    database.run(epochs.mark_commits_lost)
     assert fatal_subjects(run_doctor(url)) == ["lost_commits"]
-    database.run(incarnation.begin)
+    database.run(epochs.begin)
     database.engine.dispose()
 
 

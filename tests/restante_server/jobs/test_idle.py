@@ -334,5 +334,5 @@ def test_idle_workers_keep_checking_for_lost_commits(server: Server) -> None:
     server.time.wakeups.clear()
     server.statements.clear()
     server.time.run(10)
-    assert server.time.wakeups["restante-rewind_check"] == 20
-    assert server.statements["restante-rewind_check"] >= 20
+    assert server.time.wakeups["restante-lost_commit_check"] == 20
+    assert server.statements["restante-lost_commit_check"] >= 20

@@ -177,7 +177,10 @@ async def test_replaced_watcher_does_not_wake(inbox: Inbox) -> None:
 async def test_suspend_replaces_the_stream_and_the_token(
     inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("POLL_SECONDS", "STREAMING_POLL_SECONDS"):  # Only the doorbell can cause a wake.
+    for name in (
+        "POLL_SECONDS",
+        "STREAMING_POLL_SECONDS",
+    ):  # Only the notification stream can cause a wake.
         monkeypatch.setattr(watcher_module, name, 1e9)
     opened, subscribe = anyio.Semaphore(0), AsyncClient.subscribe
 

@@ -100,7 +100,7 @@ _OPTIONAL_FIELDS = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reachability:
+class Presence:
     """How and when the recipient was last seen. `mode` is stream, poll, callback or away."""
 
     mode: str
@@ -122,7 +122,7 @@ class PublishedEvent:
     recipient_id: str
     status: str
     sequence_number: int | None = None
-    reachability: Reachability | None = None
+    presence: Presence | None = None
     existing: bool = False
 
 
@@ -209,5 +209,5 @@ class DirectoryEntry:
     description: str | None = None
     capabilities: tuple[str, ...] = ()
     projects: tuple[str, ...] = ()
-    reachability: Reachability | None = None
+    presence: Presence | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

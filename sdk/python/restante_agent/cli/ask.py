@@ -60,7 +60,7 @@ def agents(connection: Connection, **filters: str | None) -> None:
         (
             entry.name,
             entry.agent_id,
-            entry.reachability and PRESENCE_LABELS.get(entry.reachability.mode),
+            entry.presence and PRESENCE_LABELS.get(entry.presence.mode),
             ", ".join(entry.projects),
             ", ".join(entry.capabilities),
             entry.description,

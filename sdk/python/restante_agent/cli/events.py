@@ -90,7 +90,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
             event.event_id,
             event.recipient_id,
             event.status + (" (already published)" if event.existing else ""),
-            event.reachability and PRESENCE_LABELS.get(event.reachability.mode),
+            event.presence and PRESENCE_LABELS.get(event.presence.mode),
         )
         for event in published.events
     )

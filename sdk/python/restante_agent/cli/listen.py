@@ -122,7 +122,7 @@ from restante_agent.worker.settle import Action
 @click.option(
     "--no-stream",
     is_flag=True,
-    help="Poll for events instead of opening the notification stream (doorbell).",
+    help="Poll for events instead of opening the notification stream.",
 )
 @click.option(
     "--no-prefetch",

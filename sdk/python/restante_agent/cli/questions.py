@@ -110,7 +110,7 @@ class ApprovalInbox:
                 f"--approvals names {self.name!r}, but this agent cannot publish to such an inbox."
                 " Run `restante-agent agents` to list the inboxes."
             )
-        if entry.reachability is None or entry.reachability.mode != "people":
+        if entry.presence is None or entry.presence.mode != "people":
             raise ConfigurationError(
                 f"--approvals names {self.name!r}, which is not a question inbox. In the console,"
                 ' fill in "Answered by" in its settings.'

@@ -19,11 +19,11 @@ from restante_agent.errors import TRANSIENT_ERRORS, IntermediaryError, get_retry
 from restante_agent.files import FileLock, read_private, write_private
 from restante_agent.harness.pauses import FIRST_PAUSE_SECONDS, WakePauses
 from restante_agent.messages import NO_RETRY
-from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.state import AsyncCondition, WorkerState
+from restante_agent.worker.stream import NotificationListener
 
 POLL_SECONDS = 2.0
-"""The time between counts while the doorbell stream is down."""
+"""The time between counts while the notification stream is down."""
 STREAMING_POLL_SECONDS = 30.0
 """The time between counts while it is up. This covers a connection that died silently."""
 MIN_GAP_SECONDS = 0.1
@@ -71,7 +71,7 @@ class WakeWatcher:
             random=Random(),  # noqa: S311 - used only for jitter
             changed=AsyncCondition(),
         )
-        self._doorbell = DoorbellListener(self._client, self._state, on_update=self._on_ring)
+        self._stream = NotificationListener(self._client, self._state, on_update=self._on_ring)
         self._has_rung = False
         self._previous: tuple[int, int] | None = None  # The head and the claimable count.
         self._has_new_events = True
@@ -88,16 +88,16 @@ class WakeWatcher:
         return read_private(self._owner_file) != self._id
 
     async def listen(self) -> None:
-        """Keep the doorbell stream open until cancelled. Without it, `wait` polls."""
+        """Keep the notification stream open until cancelled. Without it, `wait` polls."""
         async with anyio.create_task_group() as group:
-            group.start_soon(self._doorbell.run)
-            group.start_soon(self._doorbell.watch_silence)
+            group.start_soon(self._stream.run)
+            group.start_soon(self._stream.watch_silence)
             steps = clock.count_steps()
             while True:
                 await anyio.sleep(clock.SLICE_SECONDS)
                 clock.elapsed_seconds()
                 if steps != (steps := clock.count_steps()):  # A suspend usually kills the stream.
-                    self._doorbell.abort()
+                    self._stream.abort()
 
     async def wait(self) -> int:
         """Wait until a wake is due, start the next pause, and return the number of claimable events.
@@ -167,14 +167,14 @@ class WakeWatcher:
         return not self._has_new_events and now < self._busy_at + QUIET_SECONDS
 
     async def _sleep(self) -> None:
-        """Sleep until the doorbell rings, the stream opens or closes, or the next count is due."""
+        """Sleep until a notification arrives, the stream opens or closes, or the next count is due."""
         schedule = self._state.schedule
         was_streaming = schedule.is_streaming
         seconds = (
             STREAMING_POLL_SECONDS if was_streaming and schedule.trusts_stream else POLL_SECONDS
         )
         if self._previous is not None and self._previous[1]:
-            # Claims do not ring the doorbell. Look for them, less often as the pause grows.
+            # Claims send no notification. Look for them, less often as the pause grows.
             seconds = min(seconds, max(1.0, self._pauses.pause_seconds / FIRST_PAUSE_SECONDS))
         await self._state.sleep(
             seconds, unless=lambda: self._has_rung or schedule.is_streaming != was_streaming

@@ -1,4 +1,4 @@
-"""HTTP connections and the doorbell (server-sent events) stream, on top of httpx2."""
+"""HTTP connections and the notification (server-sent events) stream, on top of httpx2."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ class _Stream:
         )
 
 
-class DoorbellStream(_Stream):
+class NotificationStream(_Stream):
     """An iterable of frames that ends when the server closes the stream.
 
     `retry_ms` is the reconnection delay that the server last sent, or None.
@@ -221,8 +221,8 @@ class DoorbellStream(_Stream):
                 socket.socket.shutdown(raw, socket.SHUT_RDWR)
 
 
-class AsyncDoorbellStream(_Stream):
-    """The async counterpart of `DoorbellStream`."""
+class AsyncNotificationStream(_Stream):
+    """The async counterpart of `NotificationStream`."""
 
     _read_scope: anyio.CancelScope | None = None
     _aborted = False

@@ -161,7 +161,7 @@ class Agent(_BaseAgent):
         drain_seconds: How long running handlers may continue after a stop.
         recovery: Called as ``recovery(error, state)`` after `CursorGone`, before work continues.
             `state` is None if the agent cannot fetch it.
-        stream: Listen to the doorbell stream. If false, the agent only polls.
+        stream: Listen to the notification stream. If false, the agent only polls.
         prefetch: While the handler is fast, claim up to 250 events at once. An event that has not
             started after 0.1 seconds is released. If false, claim only for free handlers.
         send_traces: Send the stack trace of a failed attempt. The console shows it, and the

@@ -41,7 +41,7 @@ def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
 class PollSchedule:
     """Decides when the next claim is due. Times are monotonic seconds.
 
-    With a trusted stream, the doorbell triggers claims, and a poll every five minutes covers a lost
+    With a trusted stream, notifications trigger claims, and a poll every five minutes covers a lost
     frame. Otherwise the interval doubles from one second to five minutes while the inbox is empty.
     The server's `next_poll_ms` shortens the interval, as for a retry. `Retry-After` is a minimum.
     """
@@ -125,7 +125,7 @@ class PollSchedule:
 
 
 class ReconnectBackoff:
-    """Computes the seconds to wait before the doorbell stream is opened again."""
+    """Computes the seconds to wait before the notification stream is opened again."""
 
     def __init__(self, *, random: Random) -> None:
         self._random, self._failures = random, 0

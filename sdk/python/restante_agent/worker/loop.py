@@ -58,7 +58,6 @@ from restante_agent.storage import Journal, Position
 from restante_agent.tracing import trace_handler
 from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
-from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.outage import HandlerStart
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
@@ -76,6 +75,7 @@ from restante_agent.worker.settle import (
 )
 from restante_agent.worker.settler import Finished, Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, Summary, WorkerState
+from restante_agent.worker.stream import NotificationListener
 
 log = logging.getLogger("restante_agent")
 
@@ -199,13 +199,13 @@ class Worker:
         self._process = identify_process()
         self._busy_slots = 0
         self._waits: dict[Delivery, int] = {}  # The open `ask` calls of each running handler.
-        self._doorbell = DoorbellListener(client, state)
+        self._stream = NotificationListener(client, state)
 
     async def run(self) -> Summary:
         """Process events until the worker stops. Return the counts, or raise the fatal error."""
         loops: list[Job] = [self._settler.run, self._renewer.run, self._renewer.watch_expiry]
         if self._config.stream:
-            loops += [self._doorbell.run, self._doorbell.watch_silence]
+            loops += [self._stream.run, self._stream.watch_silence]
         for loop in loops:
             self._runtime.start(partial(self._guard, loop))
         try:
@@ -521,7 +521,7 @@ class Worker:
             except RestanteError as error:
                 log.warning("Could not release the leases, so they will expire: %s", error)
         state.close()
-        self._doorbell.abort()
+        self._stream.abort()
 
     async def _wait_until_idle(self, get_deadline: Callable[[], float]) -> bool:
         """Wait until no lease is held. Return False at the deadline, which a second stop moves."""

@@ -46,9 +46,9 @@ def test_agents_are_paginated_and_filtered(setup: ScopeSetup) -> None:
     first = names("/scopes")
     rest = names(setup.admin.page.one("a", rel="next").attributes["href"])
     assert [*first, *rest] == [*(f"agent-{n:02}" for n in range(20)), "laptop", "star"]
-    assert names("/scopes?verb=claim") == ["laptop", "star"]
+    assert names("/scopes?action=claim") == ["laptop", "star"]
     assert names("/scopes?project=main") == ["laptop", "star"]
-    assert names("/scopes?project=other&verb=claim") == ["star"]
+    assert names("/scopes?project=other&action=claim") == ["star"]
     assert names("/scopes?name=lap") == ["laptop"]
     assert names("/scopes?name=zed") == []
     assert "No agents match these filters" in setup.admin.page.text

@@ -10,7 +10,7 @@ from sqlalchemy import select
 from restante.callbacks.excerpts import build_excerpt
 from restante.egress.errors import FailureCause
 from restante.models.callbacks import CallbackResponse
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
@@ -88,7 +88,7 @@ def test_excerpt_of_a_test_delivery_is_erased_with_its_agent(setup: CallbackSetu
     service = administrator(world, "acme", "privacy", "tenant:data:erase", "tenant:agents:write")
     service.post(f"admin/agents/{setup.agent.id}/remove")
     service.post(f"admin/agents/{setup.agent.id}/erase", {"reason": "Requested"})
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert count_excerpts(world) == 0
 
 

@@ -83,7 +83,7 @@ def test_failed_challenge_needs_attention_and_hides_its_cause(setup: CallbackSet
     setup.outside.receiver.failing = FailureCause.TLS
     callback_id = register(setup.agent).json["callback_id"]
     assert read_health_line(setup, callback_id) == "Challenge failed: the request got no response."
-    assert "The outbound webhook of classifier failed its challenge" in read_alerts(setup)
+    assert "The webhook callback of classifier failed its challenge" in read_alerts(setup)
     assert "restante egress check --connect https://hooks.example.com " in setup.page(callback_id)
     assert setup.row(callback_id).challenge_cause is None
 

@@ -52,7 +52,7 @@ def test_pending_callbacks_are_listed_first_and_counted_in_nav(setup: CallbackSe
     ]
     assert shown == [["h1.example.com/in", "h2.example.com/in"], ["h0.example.com/in"]]
     rail = setup.admin.page.one("nav", **{"aria-label": "Console"})
-    assert rail.one("a", href="/callbacks").text == "Outbound webhooks 2 pending approval"
+    assert rail.one("a", href="/callbacks").text == "Webhook callbacks 2 pending approval"
     setup.admin.get("/callbacks?state=active")
     assert [row.one("a").text for row in setup.admin.page.all("th", scope="row")] == [
         "h0.example.com/in"
@@ -127,13 +127,13 @@ def test_overview_reports_pending_and_suspended_callbacks(setup: CallbackSetup) 
         return {words: leads for words, leads in steps.items() if "webhook" in words}
 
     suspended = "/callbacks?state=suspended"
-    assert told() == {"1 outbound webhook is pending approval": "/callbacks?state=pending_approval"}
+    assert told() == {"1 webhook callback is pending approval": "/callbacks?state=pending_approval"}
     asks = browser.page.one("ol", **{"class": "alerts"}).text
     assert "hooks.example.com for " in asks, "the alert names the agent and the host"
     assert "Oldest: " in asks
     for step, then in (
         ("approve", {}),
-        ("suspend", {"1 outbound webhook is suspended": suspended}),
+        ("suspend", {"1 webhook callback is suspended": suspended}),
     ):
         setup.page(callback_id)
         setup.does(callback_id, step)

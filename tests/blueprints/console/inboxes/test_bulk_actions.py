@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -17,7 +17,7 @@ def start_cancel(browser: Browser, **fields: Any) -> None:
     """Submit the dry run that the browser shows, and run the job."""
     form = browser.page.form("/events/cancel", -1) | {"why": "Obsolete", **fields}
     assert browser.post("/events/cancel", form).status_code == 303
-    run_triage_jobs(browser.world)
+    run_bulk_jobs(browser.world)
 
 
 def status_of(agent: Caller, event: dict[str, Any]) -> str:
@@ -98,7 +98,7 @@ def test_filter_that_cannot_be_applied_cancels_nothing(
     browser.ask(
         "POST", "/events/cancel", data=body, content_type="application/x-www-form-urlencoded"
     )
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert len(alice.claim()) == 1
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_erasure import MARKER, fill_every_column
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import actions, add_colleague, signed_in
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, step
@@ -48,7 +48,7 @@ def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) ->
     assert admin.post(f"{path}/erase", form | {"typed": "other"}).status_code == 422
     job_path = admin.post(f"{path}/erase", form).headers["Location"]
     assert "Events erased" in admin.follow().text
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert "Completed on" in admin.get(job_path).text
 
     assert not find_marker(world.state.database, MARKER)
@@ -81,7 +81,7 @@ def test_bulk_cancel_shows_a_preview_and_starts_one_job(
     assert member.post("/events/cancel", form).status_code == 422
     clicks = [member.post("/events/cancel", form | {"why": "Obsolete"}) for _ in range(2)]
     assert clicks[0].headers["Location"] == clicks[1].headers["Location"]
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert "2 of 2" in member.follow().text
     assert (alice.claim(), len(bob.claim())) == ([], 1)
 

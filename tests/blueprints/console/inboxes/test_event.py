@@ -10,7 +10,7 @@ from blueprints.console.common.json_format import format_json
 from blueprints.console.common.json_viewer import MAX_TREE_BYTES
 from blueprints.console.quarantine.amend import validate_json
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
+from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     actions,
     add_colleague,
@@ -127,7 +127,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     form = {**browser.page.form(path), "step": "go", "why": "a slip of the producer"}
     job = browser.post(path, form).headers["Location"]
     assert job.startswith("/jobs/job_")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert browser.post(path, form).headers["Location"] == job
     (claimed,) = alice.claim()
     assert (claimed["payload"], claimed["corrects"]) == ({"n": 2}, event)

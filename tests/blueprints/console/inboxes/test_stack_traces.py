@@ -62,7 +62,7 @@ def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
     } == {
         "blueprints/agents/settle.py",
         "restante/inbox/failures.py",
-        "restante/storage/tables/quarantine.py",
+        "restante/models/inbox.py",
         "restante/reporting/event_detail.py",
     }
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events, rejected_work, run_triage_jobs
+from tests.blueprints.admin.test_quarantine import quarantine_events, rejected_work, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     signed_in,
 )
@@ -23,7 +23,7 @@ def test_wu_039_events_of_other_tenants_are_not_amended(
     form = {"csrf": rival.token(), "payload": "{}", "why": "mine"}
     for step in ("check", "go"):
         assert rival.post(f"/events/{ids[0]}/amend", {**form, "step": step}).status_code == 404
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert alice.claim() == []
 
 
@@ -56,5 +56,5 @@ def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Cal
     )
     browser.send(path, step="go", why="w", force="yes")
     assert browser.answer.headers["Location"].startswith("/jobs/job_")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert alice.claim()[0]["corrects"] == late["event_id"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_triage_jobs
+from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.support.world import Caller, World
 
@@ -59,7 +59,7 @@ def test_finished_job_has_no_stop_button(world: World, alice: Caller, bob: Calle
     browser.get(job)
     assert " ago" not in browser.page.one("p", **{"class": "facts-line"}).text
     assert "Stop job" in browser.page.buttons()
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     assert "Stop job" not in browser.page.buttons()
 
@@ -103,16 +103,16 @@ def test_job_for_an_offline_agent_says_what_it_waits_for(
     assert "alice 3 Never connected" in browser.page.one("p", id="inboxes").text
     assert "The job waits for it" in browser.page.text
     job = start_redrive(browser, "first")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     world.pass_time(900)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     assert "Waiting for alice to claim the first event" in browser.page.text
     assert "Redrive remaining 2 events now" in browser.page.buttons()
     assert "The last failed attempt of 2 events" in browser.page.text
     browser.send(f"{job}/continue")
     world.pass_time(1)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert "3 of 3" in browser.follow().text
 
 
@@ -123,14 +123,14 @@ def test_stopped_job_needs_attention_until_it_is_handled(
     quarantine_events(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     job = start_redrive(browser, "first")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     stale_form = browser.page.form(f"{job}/continue")
     world.pass_time(1)
     (event,) = alice.claim()
     rejection = {"claim_generation": event["claim_generation"], "reason": "still broken"}
     alice.post(f"A/inbox/{event['event_id']}/reject", rejection)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert browser.post(f"{job}/continue", stale_form).headers["Location"] == job
     assert "A redrive job stopped with 2 events remaining" in browser.get("/overview").text
     browser.get(job)
@@ -139,7 +139,7 @@ def test_stopped_job_needs_attention_until_it_is_handled(
     browser.post(f"{job}/{action}", browser.page.form(f"{job}/continue"))
     assert actions(world)[-1] == (f"job.{action}", "done")
     assert "redrive job stopped" not in browser.get("/overview").text
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     world.pass_time(1)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert len(alice.claim()) == (2 if action == "continue" else 0)

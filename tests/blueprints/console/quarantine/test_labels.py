@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
+from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.quarantine.test_list import DISCARD, REDRIVE, links
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
@@ -77,7 +77,7 @@ def test_pages_warn_about_an_overlapping_running_job(
     assert "already includes" not in browser.page.text
     browser.send(REDRIVE, why="fixed", way="first")
     job = browser.answer.headers["Location"]
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     for address in (*orders, cause):
         browser.get(address)
         note = browser.page.one("div", **{"class": "alert amber"})

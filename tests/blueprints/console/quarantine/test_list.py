@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
+from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,
@@ -74,7 +74,7 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
     browser.get(job)
     assert browser.page.one("div", id="poll").attributes["hx-trigger"] == "every 2s"
     assert "ops@example.com" in browser.page.text
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     assert browser.page.one("div", id="poll").attributes["hx-trigger"] == "every 5s"
     assert read_totals(browser)["Events redriven"] == "2 of 2"
@@ -96,7 +96,7 @@ def test_redrive_excludes_events_added_after_the_count(
     world.pass_time(1)
     quarantine_events(alice, bob, "x")
     browser.send(REDRIVE, why="one was counted", way="now")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(browser.answer.headers["Location"])
     assert read_totals(browser)["Events redriven"] == "1 of 1"
 
@@ -110,7 +110,7 @@ def test_redrive_is_refused_if_a_counted_event_left(
     browser.get(links(browser, REDRIVE)[0])
     other.get(f"{DISCARD}?event={ids[0]}")
     other.send(DISCARD, why="junk", typed="1")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.send(REDRIVE, why="late", way="now")
     browser.follow()
     assert "changed after the dry run" in browser.page.text
@@ -130,7 +130,7 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     browser.send(REDRIVE, why="is it fixed?")
     job = browser.answer.headers["Location"]
     assert audit_entries(world)[-1].reason == "3 events, starting with one: is it fixed?"
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     assert "first event to complete before sending 2 more events" in browser.page.text
     assert links(browser, "/events/") == [f"/events/{ids[0]}"]
@@ -138,7 +138,7 @@ def test_redrive_tries_one_event_first_by_default(world: World, alice: Caller, b
     refusal = {"claim_generation": event["claim_generation"], "reason": "x"}
     alice.post(f"A/inbox/{ids[0]}/reject", refusal)
     world.pass_time(2)
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     assert "The job stopped because the first event failed again" in browser.page.text
     assert read_totals(browser)["Left in quarantine"] == "2"
@@ -152,7 +152,7 @@ def test_single_event_redrive_mentions_no_remainder(
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="is it fixed?")
     job = browser.answer.headers["Location"]
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     assert "This job finishes when the agent completes the event." in browser.page.text
     assert "before sending" not in browser.page.one("div", id="progress").text
@@ -163,7 +163,7 @@ def test_unknown_method_tries_one_event_first(world: World, alice: Caller, bob: 
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="fixed", way="nonsense")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert len(alice.claim(limit=10)) == 1
 
 
@@ -176,7 +176,7 @@ def test_double_submit_creates_one_job(
     browser.get(f"{action}?all=yes")
     form = {**browser.page.form(action), "why": "once", "typed": "1"}
     created = [browser.post(action, form).headers["Location"] for _ in range(2)]
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     created.append(browser.post(action, form).headers["Location"])
     assert len(set(created)) == 1
     browser.get("/jobs")
@@ -198,7 +198,7 @@ def test_discard_requires_typing_the_count(world: World, alice: Caller, bob: Cal
     assert "does not match the number" in browser.page.one("div", role="alert").text
     assert alice.get(f"A/inbox/{ids[0]}").json["status"] == "quarantined"
     browser.send(DISCARD, why="junk", typed="2")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert {alice.get(f"A/inbox/{i}").json["status"] for i in ids} == {"cancelled"}
 
 
@@ -208,7 +208,7 @@ def test_job_can_be_stopped(world: World, alice: Caller, bob: Caller) -> None:
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="fixed", way="first")
     job = browser.answer.headers["Location"]
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     browser.get(job)
     browser.send(f"{job}/cancel")
     browser.get(job)
@@ -291,5 +291,5 @@ def test_out_of_order_redrive_works_with_force(world: World) -> None:
     browser.get(f"{REDRIVE}?all=yes")
     assert read_totals(browser)["Events to redrive"] == "0"
     browser.send(REDRIVE, why="late is right", way="now", force="yes")
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     assert [e["event_id"] for e in agent.claim()] == [event["event_id"]]

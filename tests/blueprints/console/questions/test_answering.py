@@ -11,7 +11,7 @@ from restante.permissions.roles import Role
 from restante_agent.api_types.decoding import decode
 from restante_agent.api_types.inbox import Event
 from restante_agent.api_types.publishing import Receipt
-from tests.blueprints.admin.test_quarantine import run_triage_jobs
+from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
@@ -299,7 +299,7 @@ def test_mcp_claim_trusts_answered_by_only_in_the_servers_own_report(
     forged = {"status": "completed", "answered_by": {"id": "opr_1", "email": "cfo@example.com"}}
     body = {"event_ids": [report["event_id"]], "amend": {"payload": forged}, "reason": "Corrected"}
     assert admin.post("admin/quarantine/redrive", body | {"force": True}).status_code == 202
-    run_triage_jobs(world)
+    run_bulk_jobs(world)
     (amended,) = call_tool(alice, "claim")["structuredContent"]["leases"]
     assert "answered_by" not in amended
 

@@ -82,7 +82,7 @@ def test_inbox_is_shown_as_answered_by_people_and_gets_no_assignments(
 ) -> None:
     ask(alice, approvals)
     directory = alice.get("agents")
-    modes = {entry["name"]: entry["reachability"]["mode"] for entry in directory.json["agents"]}
+    modes = {entry["name"]: entry["presence"]["mode"] for entry in directory.json["agents"]}
     assert modes["approvals"] == "people"
     assert "@" not in directory.text
     assert "Answered by people" in person.get("/inboxes").text

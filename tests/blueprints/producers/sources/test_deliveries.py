@@ -121,7 +121,7 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
     redrive = {"event_ids": [event_id], "reason": "fixed"}
     assert admin_service.post("admin/quarantine/redrive", redrive).status_code == 202
     make_job("triage", world.state.database).run_once()
-    assert f"inbound webhook {sender.source_id} (signed request)" in json.dumps(
+    assert f"webhook source {sender.source_id} (signed request)" in json.dumps(
         call_tool(alice, "claim")
     )
 

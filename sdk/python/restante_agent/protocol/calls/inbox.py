@@ -105,7 +105,7 @@ class InboxCalls(CallBuilder):
         return Call(build_get(path, limit=limit, page_token=page_token), build_parser(State))
 
     def subscribe(self, *, after_cursor: int | None = None) -> Request:
-        """Return the request that opens the doorbell stream."""
+        """Return the request that opens the notification stream."""
         headers = {"accept": "text/event-stream", "cache-control": "no-store"}
         request = build_get(self._path("subscribe"), after_cursor=after_cursor)
         return replace(request, headers=headers, stream=True)

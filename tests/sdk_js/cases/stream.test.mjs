@@ -1,4 +1,4 @@
-/** The doorbell: parsing the stream, reconnecting, and sharing one stream between tabs. */
+/** The notification stream: parsing the stream, reconnecting, and sharing one stream between tabs. */
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
@@ -7,7 +7,7 @@ import { Agent, NO_RETRY, TimedOut, UnexpectedResponse } from "restante-agent";
 import { createFixture, importLib, problem, recordingLog } from "./support.mjs";
 
 const { Worker } = await importLib("agent");
-const { SharedDoorbell } = await importLib("doorbell");
+const { SharedStream } = await importLib("stream");
 
 const frame = (kind, data = {}) => `event: ${kind}\ndata: ${JSON.stringify(data)}\n\n`;
 const READY = frame("ready", { epoch: "ep_1", head: 0, claimable: 0, heartbeat_seconds: 2 });
@@ -175,12 +175,12 @@ test("tabs share one stream, and another tab takes over when the leader closes",
   };
   const openTab = () => {
     const worker = new Worker(client, () => null, { leaseSeconds: 60 }, recordingLog());
-    const doorbell = new SharedDoorbell(worker, origin);
+    const stream = new SharedStream(worker, origin);
     const close = () => {
       worker.close();
-      doorbell.abort();
+      stream.abort();
     };
-    return { worker, close, finished: doorbell.run() };
+    return { worker, close, finished: stream.run() };
   };
   const flush = async () => {
     for (let turn = 0; turn < 5; turn += 1) await new Promise((resolve) => setTimeout(() => setImmediate(resolve)));

@@ -1,10 +1,10 @@
 """Detect that a database was restored from a backup.
 
 A restored database would issue sequence numbers and generations a second time. So each history of a
-database, called an incarnation, has an id and a checkpoint that only grows. `serve` saves both in
+database, called an epoch, has an id and a checkpoint that only grows. `serve` saves both in
 `seen-*.json` in the instance folder, and refuses to start on an older database until `restante db
-restored` has begun a new incarnation. Running servers notice lost commits themselves: see
-`storage.mysql.rewind`.
+restored` has begun a new epoch. Running servers notice lost commits themselves: see
+`storage.mysql.lost_commits`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class DatabaseOlderThanSeen(RestanteError):
 
 
 COPYING = "copying:"
-"""The prefix of the incarnation id of a partial copy."""
+"""The prefix of the epoch id of a partial copy."""
 
 
 class HalfCopied(RestanteError):
@@ -39,67 +39,65 @@ class HalfCopied(RestanteError):
 
 
 @dataclass(frozen=True, slots=True)
-class Incarnation:
+class Epoch:
     """One history of a database. `checkpoint` only grows within it."""
 
     id: str
     started_at: str
     checkpoint: int
 
-    def is_before(self, other: Incarnation) -> bool:
+    def is_before(self, other: Epoch) -> bool:
         """Return whether this is an earlier state of the database than `other`."""
         if self.id == other.id:
             return self.checkpoint < other.checkpoint
         return self.started_at < other.started_at
 
 
-def begin(session: Session) -> Incarnation:
-    """Replace the current incarnation with a new one, and return it."""
+def begin(session: Session) -> Epoch:
+    """Replace the current epoch with a new one, and return it."""
     now = database_now(session)
     previous = session.scalar(select(DatabaseEpoch.started_at).with_for_update())
-    # Incarnations are ordered by their start, and a new primary's clock may be behind.
+    # Epochs are ordered by their start, and a new primary's clock may be behind.
     started_at = now if previous is None else max(now, previous + timedelta(microseconds=1))
-    row = {"incarnation_id": secrets.token_hex(16), "started_at": started_at, "checkpoint": 0}
+    row = {"epoch_id": secrets.token_hex(16), "started_at": started_at, "checkpoint": 0}
     if previous is None:
         session.execute(insert(DatabaseEpoch).values(row))
     else:
-        session.execute(update(DatabaseEpoch).values({**row, "rewound_at": None}))
+        session.execute(update(DatabaseEpoch).values({**row, "commits_lost_at": None}))
     return current(session)
 
 
-def mark_rewound(session: Session) -> None:
+def mark_commits_lost(session: Session) -> None:
     """Make the servers of a MySQL or MariaDB database refuse requests until `begin` is called."""
-    unmarked = update(DatabaseEpoch).where(DatabaseEpoch.rewound_at.is_(None))
-    session.execute(unmarked.values(rewound_at=database_now(session)))
+    unmarked = update(DatabaseEpoch).where(DatabaseEpoch.commits_lost_at.is_(None))
+    session.execute(unmarked.values(commits_lost_at=database_now(session)))
 
 
-def rewound_at(session: Session) -> datetime | None:
+def commits_lost_at(session: Session) -> datetime | None:
     """Return when commits were found to be lost, or None if the database can be served."""
-    return session.scalar(select(DatabaseEpoch.rewound_at))
+    return session.scalar(select(DatabaseEpoch.commits_lost_at))
 
 
-def advance(session: Session) -> Incarnation:
-    """Increment the checkpoint and return the incarnation."""
+def advance(session: Session) -> Epoch:
+    """Increment the checkpoint and return the epoch."""
     current(session)
     session.execute(update(DatabaseEpoch).values(checkpoint=DatabaseEpoch.checkpoint + 1))
     return current(session)
 
 
-def current(session: Session) -> Incarnation:
-    """Return the current incarnation, starting one in a new database. Raises HalfCopied."""
-    query = select(DatabaseEpoch.incarnation_id, DatabaseEpoch.started_at, DatabaseEpoch.checkpoint)
+def current(session: Session) -> Epoch:
+    """Return the current epoch, starting one in a new database. Raises HalfCopied."""
+    query = select(DatabaseEpoch.epoch_id, DatabaseEpoch.started_at, DatabaseEpoch.checkpoint)
     row = session.execute(query).one_or_none()
     if row is None:
         return begin(session)
-    if row.incarnation_id.startswith(COPYING):
+    if row.epoch_id.startswith(COPYING):
         raise HalfCopied
     started_at: datetime = row.started_at
-    return Incarnation(
-        row.incarnation_id, started_at.isoformat(timespec="microseconds"), row.checkpoint
-    )
+    return Epoch(row.epoch_id, started_at.isoformat(timespec="microseconds"), row.checkpoint)
 
 
-def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:
+def check_seen(folder: Path, database_url: str, present: Epoch) -> None:
     """Raise DatabaseOlderThanSeen if this installation has served a later state of the database."""
     file = _seen_file(folder, database_url)
     if file.exists() and present.is_before(_load_seen(file)):
@@ -111,14 +109,14 @@ def check_seen(folder: Path, database_url: str, present: Incarnation) -> None:
         )
 
 
-def save_seen(folder: Path, database_url: str, present: Incarnation) -> None:
-    """Save the database's current incarnation in the instance folder."""
+def save_seen(folder: Path, database_url: str, present: Epoch) -> None:
+    """Save the database's current epoch in the instance folder."""
     file = _seen_file(folder, database_url)
     write_private(file, json.dumps(asdict(present)) + "\n")
 
 
-def _load_seen(file: Path) -> Incarnation:
-    return Incarnation(**json.loads(file.read_text()))
+def _load_seen(file: Path) -> Epoch:
+    return Epoch(**json.loads(file.read_text()))
 
 
 def _seen_file(folder: Path, database_url: str) -> Path:
@@ -131,15 +129,15 @@ RESTORE_LOG_FILE = "restores.json"
 
 
 class RestoreLog:
-    """A record of how far each incarnation related to a restored backup has skipped its counters.
+    """A record of how far each epoch related to a restored backup has skipped its counters.
 
     Without it, two restores of one backup would use the same numbers, and a claim from the first
     could be settled in the second. The record is in the instance folder, because a backup cannot
-    know about later restores. The file holds one object per family of related incarnations, which
+    know about later restores. The file holds one object per family of related epochs, which
     maps each id to its number of skips from the first.
 
     Attributes:
-        skip_count: The number of skips that takes the backup past all related incarnations.
+        skip_count: The number of skips that takes the backup past all related epochs.
     """
 
     def __init__(self, folder: Path, restored_id: str) -> None:
@@ -154,7 +152,7 @@ class RestoreLog:
         self._next_position = max(self._family.values()) + 1
         self.skip_count = self._next_position - self._family[restored_id]
 
-    def record(self, incarnation_id: str) -> None:
-        """Record the incarnation that began after these skips."""
-        family = {**self._family, incarnation_id: self._next_position}
+    def record(self, epoch_id: str) -> None:
+        """Record the epoch that began after these skips."""
+        family = {**self._family, epoch_id: self._next_position}
         write_private(self._file, json.dumps([*self._other_families, family]) + "\n")

@@ -13,12 +13,12 @@ from tests.blueprints.support.world import Caller, World
 def test_scheduled_and_repeated_events_do_not_change_the_pending_count(
     world: World, alice: Caller, bob: Caller, last: dict[str, Any]
 ) -> None:
-    world.state.reachability._clock = lambda: 0.0
+    world.state.presence_cache._clock = lambda: 0.0
     plain = {"recipients": [alice.id], "project": "main", "type": "note", "payload": {}}
 
     def pending(*events: dict[str, Any]) -> set[int]:
         response = bob.post("events", {"events": events})
-        return {event["reachability"]["pending"] for event in response.json["events"]}
+        return {event["presence"]["pending"] for event in response.json["events"]}
 
     assert pending(plain | {"idempotency_key": "k"}, *[plain] * 149) == {150}
     assert pending(*[plain] * 20, plain | last) == {170}
@@ -32,5 +32,5 @@ def test_repeat_returns_the_same_event_with_the_current_count(alice: Caller, bob
         bob.post("events", body, headers={"Idempotency-Key": key}).json["events"][0]
         for key in ("one", "another", "one")
     )
-    assert [reported.pop("reachability")["pending"] for reported in (first, again)] == [1, 2]
+    assert [reported.pop("presence")["pending"] for reported in (first, again)] == [1, 2]
     assert again == first

@@ -1,23 +1,23 @@
-"""Tests for the recipient reachability that a publish reports."""
+"""Tests for the recipient presence that a publish reports."""
 
 from __future__ import annotations
 
 from restante.callbacks.callbacks import CallbackTransition
 from restante.egress.errors import FailureCause
-from restante.inbox.publishing.reachability import COUNT_CAP, ReachabilityCache, get_reachability
+from restante.inbox.publishing.presence import COUNT_CAP, PresenceCache, get_presence
 from testkit.factories import AgentInbox, make_tenant
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
 
-def pending(cache: ReachabilityCache, inbox: AgentInbox, head: int = 0) -> int:
+def pending(cache: PresenceCache, inbox: AgentInbox, head: int = 0) -> int:
     result = inbox.run(lambda session: cache.get(session, {inbox.id: head}))
     number: int = result[inbox.id]["pending"]
     return number
 
 
 def test_pending_count_excludes_settled_events(inbox: AgentInbox) -> None:
-    cache = ReachabilityCache()
+    cache = PresenceCache()
     inbox.publish()
     assert pending(cache, inbox) == 1
     inbox.ack(inbox.take_one())
@@ -29,7 +29,7 @@ def test_pending_count_excludes_settled_events(inbox: AgentInbox) -> None:
 
 def test_frequent_lookups_use_the_cached_count(inbox: AgentInbox) -> None:
     now = 0.0
-    cache = ReachabilityCache(clock=lambda: now)
+    cache = PresenceCache(clock=lambda: now)
     for number in range(1, 6):
         inbox.publish()
         assert pending(cache, inbox) == number
@@ -43,7 +43,7 @@ def test_long_backlog_is_estimated_between_counts(
     inbox: AgentInbox,
 ) -> None:
     now = 0.0
-    cache = ReachabilityCache(clock=lambda: now)
+    cache = PresenceCache(clock=lambda: now)
     inbox.publish_many([inbox.publication() for _ in range(100)])
     assert pending(cache, inbox, 100) == 100
     inbox.ack(inbox.take_one())
@@ -61,7 +61,7 @@ def test_mode_is_callback_only_while_the_callback_is_healthy(
     hooks, inbox = Hooks(database), make_tenant(database).agent(verbs=VERBS)
 
     def mode() -> str:
-        result: str = inbox.run(lambda session: get_reachability(session, inbox.id))["mode"]
+        result: str = inbox.run(lambda session: get_presence(session, inbox.id))["mode"]
         return result
 
     assert mode() == "away"

@@ -1,4 +1,4 @@
-"""The doorbell listener, which keeps the event stream open and wakes the worker for new events."""
+"""The notification listener, which keeps the event stream open and wakes the worker for new events."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SILENT_HEARTBEATS = 2.5
 """A stream is dead after this many heartbeat intervals without a frame."""
 
 
-class DoorbellListener:
+class NotificationListener:
     """Reads the stream and reconnects. `on_update` is awaited when the inbox may have changed."""
 
     def __init__(

@@ -1,4 +1,4 @@
-/** The doorbell: a stream of server-sent events (SSE) that tells a worker when to claim. It carries no events itself. */
+/** A stream of server-sent events (SSE) that tells a worker when to claim. It carries no events itself. */
 import { parseObject } from "./encoding.js";
 import * as errors from "./errors.js";
 import { toNetworkError, withTimeout } from "./http.js";
@@ -13,7 +13,7 @@ const DOWNTIME_CHECK_SECONDS = 10;
 const ACTIVITY = "the live connection";
 
 /** An open stream. Iterating it yields frames {kind, ...data} until the server closes it. */
-export class DoorbellStream {
+export class NotificationStream {
   retryMs = null;
   #body;
   #controller;
@@ -81,7 +81,7 @@ export class DoorbellStream {
 }
 
 /** Keeps a stream open for a worker, and applies its frames to the worker's poll schedule. */
-export class Doorbell {
+export class NotificationListener {
   silenceSeconds = 30 * MISSED_HEARTBEATS;
   aborted = new AbortController();
   #client;
@@ -203,7 +203,7 @@ export class Doorbell {
  * Shares one stream between the browser tabs of an origin. The tab that holds a Web Lock is the leader. It reads the
  * stream and forwards the frames over a BroadcastChannel. When it closes, the next tab gets the lock.
  */
-export class SharedDoorbell extends Doorbell {
+export class SharedStream extends NotificationListener {
   #name;
   #locks;
   #channel;

@@ -51,7 +51,7 @@ def test_reconnecting_after_a_server_restart_adds_nothing_to_the_log(
         wait_until(lambda: "Stream lost" in caplog.text, "a refused stream")
         server.refuse_streams = None
         wait_until(lambda: caplog.text.count("Stream is ready") >= 2, "opened again")
-    shown = [r.message for r in caplog.records if r.module == "doorbell" and r.levelname != "DEBUG"]
+    shown = [r.message for r in caplog.records if r.module == "stream" and r.levelname != "DEBUG"]
     assert shown == ["Stream is ready head=0 claimable=0"]
 
 

@@ -18,16 +18,16 @@ from sqlalchemy.event import listen
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
-from restante.errors import DatabaseRewound, OutcomeUnknown, Overloaded
+from restante.errors import CommitsLost, OutcomeUnknown, Overloaded
 from restante.ids import new_id, new_ids
 from restante.inbox import publish
 from restante.models.database import CommitMark, DatabaseEpoch
 from restante.models.inbox import Inbox
 from restante.notifications.registry import record_heartbeat
-from restante.operations import incarnation
+from restante.operations import epochs
 from restante.storage.clock import database_now
-from restante.storage.mysql import rewind
-from restante.storage.mysql.rewind import RewindDetector, SharedMark
+from restante.storage.mysql import lost_commits as rewind
+from restante.storage.mysql.lost_commits import LostCommitDetector, SharedMark
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant
 from testkit.plans import cost_of_transactions
@@ -38,13 +38,13 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.fixture
 def inbox(database: TestDatabase) -> AgentInbox:
-    database.run(incarnation.current)
+    database.run(epochs.current)
     return make_tenant(database).agent()
 
 
 def start_process(inbox: AgentInbox, shared: SharedMark | None = None) -> AgentInbox:
     database = Database(inbox.database.engine, context=inbox.database.context)
-    database.detect_rewinds(RewindDetector(shared))
+    database.detect_lost_commits(LostCommitDetector(shared))
     return inbox.on(database)
 
 
@@ -77,7 +77,7 @@ COMMITS: dict[str, Callable[[AgentInbox, Any], object]] = {
 
 
 @pytest.mark.parametrize("kind", COMMITS)
-def test_one_lost_commit_stops_all_processes_until_a_new_incarnation(
+def test_one_lost_commit_stops_all_processes_until_a_new_epoch(
     inbox: AgentInbox, kind: str
 ) -> None:
     writer, other = start_process(inbox), start_process(inbox)
@@ -87,10 +87,10 @@ def test_one_lost_commit_stops_all_processes_until_a_new_incarnation(
         COMMITS[kind](writer, event)
     head = inbox.inbox_row().head
     for process in (writer, other, start_process(inbox)):
-        with pytest.raises(DatabaseRewound):
+        with pytest.raises(CommitsLost):
             process.publish()
     assert inbox.inbox_row().head == head
-    inbox.run(incarnation.begin)
+    inbox.run(epochs.begin)
     for process in (writer, other):
         process.publish()
 
@@ -102,7 +102,7 @@ def test_commits_of_other_processes_do_not_hide_a_loss(inbox: AgentInbox) -> Non
     inbox.database.engine.dispose()  # The other process has its own connections.
     for _ in range(3):
         start_process(inbox).publish()
-    with pytest.raises(DatabaseRewound):
+    with pytest.raises(CommitsLost):
         writer.run(database_now)
 
 
@@ -114,7 +114,7 @@ def test_check_includes_commits_made_while_waiting_for_a_connection(inbox: Agent
             process.publish()
 
     listen(inbox.database.engine, "engine_connect", lose_commit, once=True)
-    with pytest.raises(DatabaseRewound):
+    with pytest.raises(CommitsLost):
         process.run(database_now)
 
 
@@ -122,24 +122,24 @@ def test_replacement_worker_notices_the_loss(inbox: AgentInbox) -> None:
     shared = SharedMark()
     with lost(inbox):
         start_process(inbox, shared).publish()
-    with pytest.raises(DatabaseRewound):
+    with pytest.raises(CommitsLost):
         start_process(inbox, shared).run(database_now)
 
 
-def test_return_to_an_earlier_incarnation_is_a_loss(inbox: AgentInbox) -> None:
+def test_return_to_an_earlier_epoch_is_a_loss(inbox: AgentInbox) -> None:
     before = execute(inbox, select(DatabaseEpoch.__table__)).mappings().one()
-    inbox.run(incarnation.begin)
+    inbox.run(epochs.begin)
     process = start_process(inbox)
     process.run(database_now)
     execute(inbox, update(DatabaseEpoch).values(dict(before)))
-    with pytest.raises(DatabaseRewound):
+    with pytest.raises(CommitsLost):
         process.run(database_now)
 
 
-def test_new_incarnation_is_later_even_if_the_clock_is_behind(inbox: AgentInbox) -> None:
-    before = inbox.run(incarnation.current)
+def test_new_epoch_is_later_even_if_the_clock_is_behind(inbox: AgentInbox) -> None:
+    before = inbox.run(epochs.current)
     inbox.database.clock_offset = -timedelta(hours=1)
-    assert before.is_before(inbox.run(incarnation.begin))
+    assert before.is_before(inbox.run(epochs.begin))
 
 
 def test_reads_rollbacks_and_bookkeeping_leave_no_mark(inbox: AgentInbox) -> None:
@@ -203,8 +203,8 @@ def test_pruned_mark_raises_no_alarm(inbox: AgentInbox, monkeypatch: pytest.Monk
 
 
 def test_process_remembers_a_bounded_number_of_marks(inbox: AgentInbox) -> None:
-    detector = RewindDetector()
-    inbox.database.detect_rewinds(detector)
+    detector = LostCommitDetector()
+    inbox.database.detect_lost_commits(detector)
     for _ in range(5):
         inbox.publish()
         inbox.page()
@@ -216,8 +216,8 @@ def test_check_reads_few_rows_among_many_marks(inbox: AgentInbox) -> None:
     execute(
         inbox, insert(CommitMark).values([old | {"connection_id": key} for key in new_ids(500)])
     )
-    detector = RewindDetector()
-    inbox.database.detect_rewinds(detector)
+    detector = LostCommitDetector()
+    inbox.database.detect_lost_commits(detector)
     inbox.publish()
     check = text(detector.start_check().sql)
     assert cost_of_transactions(lambda: execute(inbox, check)).rows < 20
@@ -237,7 +237,7 @@ def test_application_reports_its_lost_commit_and_keeps_working(
         publish(session, inbox.tenant.service, [inbox.publication()])
         session.commit()
     engine.dispose()
-    assert (inbox.run(incarnation.rewound_at) is not None) == commits
+    assert (inbox.run(epochs.commits_lost_at) is not None) == commits
 
 
 def test_application_that_commits_after_an_unnoticed_rollback_raises_no_alarm(
@@ -252,7 +252,7 @@ def test_application_that_commits_after_an_unnoticed_rollback_raises_no_alarm(
     engine.dispose()
     engine.connect().close()
     engine.dispose()
-    assert inbox.run(incarnation.rewound_at) is None
+    assert inbox.run(epochs.commits_lost_at) is None
 
 
 def lose_deadlock(connection: Connection, locked_inbox_id: bytes) -> None:
@@ -284,7 +284,7 @@ def test_deadlock_after_the_commit_of_an_inner_session_raises_no_alarm(
     engine.dispose()
     engine.connect().close()
     engine.dispose()
-    assert inbox.run(incarnation.rewound_at) is None
+    assert inbox.run(epochs.commits_lost_at) is None
     assert inbox.inbox_row().head == 0
 
 
@@ -298,4 +298,4 @@ def test_application_reports_a_lost_commit_that_outlived_its_session(
     engine.dispose()
     engine.connect().close()
     engine.dispose()
-    assert inbox.run(incarnation.rewound_at) is not None
+    assert inbox.run(epochs.commits_lost_at) is not None

@@ -4,8 +4,8 @@ A process remembers the marks (see `commit_marks`) of its own last commits, and 
 it has seen from any process. Every transaction checks in its first round trip that they still
 exist. Replicas apply commits in order, so these few marks stand for all earlier commits.
 
-A process that misses a mark sets `rewound_at` in the incarnation row. The same check then stops all
-other processes, until `restante db restored` starts a new incarnation.
+A process that misses a mark sets `commits_lost_at` in the epoch row. The same check then stops all
+other processes, until `restante db restored` starts a new epoch.
 See docs/explanation/decisions.md#detect-lost-commits.
 """
 
@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from restante.errors import DatabaseRewound
+from restante.errors import CommitsLost
 from restante.models.database import CommitMark
 from restante.storage.mysql.batch import Row
 from restante.storage.mysql.commit_marks import MARK_RETENTION
@@ -31,7 +31,7 @@ log = logging.getLogger("restante.storage")
 MAX_MARK_AGE = MARK_RETENTION - timedelta(days=1)
 """An older mark may have been pruned, so its absence proves nothing."""
 
-REWOUND_ADVICE = (
+COMMITS_LOST_ADVICE = (
     "The database has lost committed transactions, probably in a failover to a replica that was "
     "behind. Requests get 503, so that no sequence number or claim is issued twice. Make sure that "
     "the right server is the primary, then run `restante db restored` once. The servers can keep "
@@ -60,14 +60,14 @@ class Mark(NamedTuple):
 
 
 class Known(NamedTuple):
-    """The start of the newest incarnation that a process has seen, and marks from within it."""
+    """The start of the newest epoch that a process has seen, and marks from within it."""
 
     started_at: datetime
     marks: frozenset[Mark]
 
 
 class MarkMissing(Exception):
-    """The server lacks a known commit. `RewindDetector.confirm` decides whether it is lost."""
+    """The server lacks a known commit. `LostCommitDetector.confirm` decides whether it is lost."""
 
 
 class SharedMark:
@@ -97,22 +97,22 @@ class SharedMark:
         return Known(datetime.fromisoformat(started_at), frozenset({_parse_mark(mark)}))
 
 
-class RewindDetector:
+class LostCommitDetector:
     """The marks that one process expects to find. All its connection pools share one detector.
 
     Attributes:
-        is_rewound: Whether the last check found the database waiting for `restante db restored`.
+        has_lost_commits: Whether the last check found the database waiting for `restante db restored`.
     """
 
     def __init__(self, shared: SharedMark | None = None) -> None:
-        self.is_rewound = False
+        self.has_lost_commits = False
         self._shared = shared
         self._lock = threading.Lock()
         self._known = (shared and shared.load()) or Known(datetime(1970, 1, 1), frozenset())
 
-    def start_check(self) -> RewindCheck:
+    def start_check(self) -> LostCommitCheck:
         """Return the check for a transaction that has not sent a statement yet."""
-        return RewindCheck(self, self._known)
+        return LostCommitCheck(self, self._known)
 
     def confirm(self, driver: Any) -> bool:
         """Look for the marks again, and stop all processes if they are lost. Commits.
@@ -125,7 +125,7 @@ class RewindDetector:
             nothing is decided.
 
         Raises:
-            DatabaseRewound: Commits are lost.
+            CommitsLost: Commits are lost.
             pymysql.MySQLError: The server failed.
         """
         known = self._known
@@ -143,7 +143,7 @@ class RewindDetector:
         }
         # The lock keeps `restante db restored` from finishing between the read and the write.
         ((started_at,),) = fetch_rows(
-            driver, "SELECT started_at FROM restante_incarnation FOR UPDATE"
+            driver, "SELECT started_at FROM restante_database_epoch FOR UPDATE"
         )
         ((has_marks,),) = fetch_rows(driver, f"SELECT {_has_marks_sql(marks)}")
         is_lost = started_at < known.started_at or (
@@ -152,18 +152,18 @@ class RewindDetector:
         if is_lost:
             fetch_rows(
                 driver,
-                "UPDATE restante_incarnation SET rewound_at = UTC_TIMESTAMP(6)"
-                " WHERE rewound_at IS NULL",
+                "UPDATE restante_database_epoch SET commits_lost_at = UTC_TIMESTAMP(6)"
+                " WHERE commits_lost_at IS NULL",
             )
         driver.commit()
         if is_lost:
-            self.set_rewound(is_rewound=True)
-            raise DatabaseRewound
+            self.set_commits_lost(has_lost_commits=True)
+            raise CommitsLost
         self.replace(known.started_at, known.marks - marks, None)
         return True
 
     def replace(self, started_at: datetime, old: Collection[Mark], new: Mark | None) -> None:
-        """Expect `new` instead of the marks that came before it. A new incarnation voids all marks."""
+        """Expect `new` instead of the marks that came before it. A new epoch voids all marks."""
         with self._lock:
             known = self._known
             if started_at < known.started_at:
@@ -173,23 +173,23 @@ class RewindDetector:
             if new is not None and self._shared is not None:
                 self._shared.save(started_at, new)
 
-    def set_rewound(self, *, is_rewound: bool) -> None:
-        """Set `is_rewound`, and log a change."""
-        was_rewound, self.is_rewound = self.is_rewound, is_rewound
-        if is_rewound and not was_rewound:
-            log.error(REWOUND_ADVICE, extra={"verb": "database_rewound"})
-        elif was_rewound and not is_rewound:
+    def set_commits_lost(self, *, has_lost_commits: bool) -> None:
+        """Set `has_lost_commits`, and log a change."""
+        had_lost_commits, self.has_lost_commits = self.has_lost_commits, has_lost_commits
+        if has_lost_commits and not had_lost_commits:
+            log.error(COMMITS_LOST_ADVICE, extra={"tag": "commits_lost"})
+        elif had_lost_commits and not has_lost_commits:
             log.warning(
                 "The database is usable again, so requests are served.",
-                extra={"verb": "database_recovered"},
+                extra={"tag": "database_recovered"},
             )
 
 
 @dataclass(slots=True)
-class RewindCheck:
+class LostCommitCheck:
     """One transaction's check. Run `sql` before any other statement, and pass its rows to `verify`."""
 
-    detector: RewindDetector
+    detector: LostCommitDetector
     known: Known
     _verified: tuple[datetime, datetime] | None = None
 
@@ -197,27 +197,27 @@ class RewindCheck:
     def sql(self) -> str:
         """The query, which reads one row for each mark and two more."""
         return (
-            f"SELECT started_at, rewound_at, {_has_marks_sql(self.known.marks)} AS has_marks,"
-            f" ({_NEWEST}) AS newest, UTC_TIMESTAMP(6) FROM restante_incarnation"
+            f"SELECT started_at, commits_lost_at, {_has_marks_sql(self.known.marks)} AS has_marks,"
+            f" ({_NEWEST}) AS newest, UTC_TIMESTAMP(6) FROM restante_database_epoch"
         )
 
     def verify(self, rows: Sequence[Row]) -> None:
         """Accept the server, and remember its newest mark.
 
         Raises:
-            DatabaseRewound: A process has found that commits are lost.
+            CommitsLost: A process has found that commits are lost.
             MarkMissing: The server lacks a commit that this process knows.
         """
-        if not rows:  # The database is new, and its first incarnation has not begun.
+        if not rows:  # The database is new, and its first epoch has not begun.
             return
-        ((started_at, rewound_at, has_marks, newest, now),) = rows
+        ((started_at, commits_lost_at, has_marks, newest, now),) = rows
         known = self.known
-        if rewound_at is not None:
-            self.detector.set_rewound(is_rewound=True)
-            raise DatabaseRewound
+        if commits_lost_at is not None:
+            self.detector.set_commits_lost(has_lost_commits=True)
+            raise CommitsLost
         if started_at < known.started_at or (started_at == known.started_at and not has_marks):
             raise MarkMissing
-        self.detector.set_rewound(is_rewound=False)
+        self.detector.set_commits_lost(has_lost_commits=False)
         self._verified = started_at, now
         # Commits can finish in another order than they were marked, so the newest mark does not
         # replace this process's own marks. Only its next commit does.

@@ -26,8 +26,8 @@ from restante.notifications.registry import NODE_TIMEOUT
 from restante.storage.clock import clock_offset, format_timestamp, utc_now
 from restante.storage.statements import CompiledStatement
 
-MAX_RECIPIENTS_WITH_REACHABILITY = 10
-"""The response to a publication with more recipients than this omits reachability."""
+MAX_RECIPIENTS_WITH_PRESENCE = 10
+"""The response to a publication with more recipients than this omits presence."""
 
 COUNT_CAP = 10_000
 POLLING_WINDOW = timedelta(milliseconds=MAX_POLL_MS * 2)
@@ -41,7 +41,7 @@ _LONG_QUEUE = 100
 _CACHE_SIZE = 10_000
 
 
-class ReachabilityRow(NamedTuple):
+class RecipientPresenceRow(NamedTuple):
     """The signs that an agent is online, and the length of its queue."""
 
     now: datetime
@@ -68,7 +68,7 @@ class PresenceRow(NamedTuple):
 class _CacheEntry:
     cached_at: float
     query_count: int
-    row: ReachabilityRow
+    row: RecipientPresenceRow
     arrived: int = 0
 
     @property
@@ -76,15 +76,15 @@ class _CacheEntry:
         return self.query_count < _MAX_QUERIES and self.row.pending < _LONG_QUEUE
 
 
-class ReachabilityCache:
-    """A per-process cache of the reachability of recipients."""
+class PresenceCache:
+    """A per-process cache of the presence of recipients."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._entries: LRUCache[bytes, _CacheEntry] = LRUCache(_CACHE_SIZE)
 
     def get(self, session: Session, heads: Mapping[bytes, int]) -> dict[bytes, dict[str, Any]]:
-        """Return each recipient's reachability, in the form of `get_reachability`.
+        """Return each recipient's presence, in the form of `get_presence`.
 
         Args:
             session: The open transaction. Its events must already be written.
@@ -108,27 +108,27 @@ class ReachabilityCache:
         return None if entry is None or now - entry.cached_at > _CACHE_SECONDS else entry
 
 
-def get_reachability(session: Session, recipient_id: bytes) -> dict[str, Any]:
-    """Query a recipient's reachability, without the cache.
+def get_presence(session: Session, recipient_id: bytes) -> dict[str, Any]:
+    """Query a recipient's presence, without the cache.
 
     Returns:
         A dict with `mode` (people, stream, callback, poll or away), `last_seen_at` and `pending`. It also
         has `capped` if more than `COUNT_CAP` events are pending.
     """
-    return get_reachabilities(session, [recipient_id])[recipient_id]
+    return get_recipient_presences(session, [recipient_id])[recipient_id]
 
 
-def get_reachabilities(
+def get_recipient_presences(
     session: Session, recipient_ids: Sequence[bytes]
 ) -> dict[bytes, dict[str, Any]]:
-    """Query the reachability of several recipients in one round trip, by recipient id."""
+    """Query the presence of several recipients in one round trip, by recipient id."""
     rows = _query(session, recipient_ids)
     return {recipient_id: _serialize(session, row) for recipient_id, row in rows.items()}
 
 
-def _query(session: Session, agent_ids: Sequence[bytes]) -> dict[bytes, ReachabilityRow]:
+def _query(session: Session, agent_ids: Sequence[bytes]) -> dict[bytes, RecipientPresenceRow]:
     values = [{"recipient": agent_id} for agent_id in agent_ids]
-    results = _SELECT_REACHABILITY.rows_for_each(session, values)
+    results = _SELECT_PRESENCE.rows_for_each(session, values)
     return {agent_id: row for agent_id, (row,) in zip(agent_ids, results, strict=True)}
 
 
@@ -138,7 +138,9 @@ def get_presences(session: Session, recipient_ids: list[bytes]) -> dict[bytes, d
     return {row.recipient_id: _serialize_presence(session, row) for row in rows}
 
 
-def _serialize_presence(session: Session, row: PresenceRow | ReachabilityRow) -> dict[str, Any]:
+def _serialize_presence(
+    session: Session, row: PresenceRow | RecipientPresenceRow
+) -> dict[str, Any]:
     now = row.now + clock_offset(session)
     return {
         "mode": _mode(row, now),
@@ -146,13 +148,13 @@ def _serialize_presence(session: Session, row: PresenceRow | ReachabilityRow) ->
     }
 
 
-def _serialize(session: Session, row: ReachabilityRow, *, arrived: int = 0) -> dict[str, Any]:
+def _serialize(session: Session, row: RecipientPresenceRow, *, arrived: int = 0) -> dict[str, Any]:
     pending = row.pending + arrived
     result = _serialize_presence(session, row) | {"pending": min(pending, COUNT_CAP)}
     return result | {"capped": True} if pending > COUNT_CAP else result
 
 
-def _mode(row: PresenceRow | ReachabilityRow, now: datetime) -> str:
+def _mode(row: PresenceRow | RecipientPresenceRow, now: datetime) -> str:
     """Return the fastest way in which the agent currently learns of new events."""
     if row.answered_by_people:
         return "people"
@@ -198,7 +200,7 @@ _PENDING = (
     .limit(COUNT_CAP + 1)
     .subquery()
 )
-_SELECT_REACHABILITY = CompiledStatement(
+_SELECT_PRESENCE = CompiledStatement(
     select(
         *_build_presence_columns(bindparam("recipient")),
         select(func.coalesce(func.max(Inbox.head), 0))
@@ -206,5 +208,5 @@ _SELECT_REACHABILITY = CompiledStatement(
         .label("head"),
         select(func.count()).select_from(_PENDING).label("pending"),
     ),
-    ReachabilityRow,
+    RecipientPresenceRow,
 )
