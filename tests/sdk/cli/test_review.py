@@ -218,6 +218,14 @@ def test_only_the_same_diff_of_a_completed_event_is_skipped(tmp_path: Path) -> N
     assert review(tmp_path, {"payload.pull_request.number": 99}, client=client) != "skip"
 
 
+def test_revert_to_an_earlier_diff_is_reviewed_again(tmp_path: Path) -> None:
+    client = build_client()
+    for text in ("bug\n", "fix\n", "bug\n"):
+        add_files(tmp_path, {"a.py": text})
+        skipped = [review(tmp_path, {}, client=client) == "skip" for _ in range(3)]
+        assert skipped == [False, True, True]
+
+
 def test_rebase_that_moves_the_changed_lines_is_skipped(tmp_path: Path) -> None:
     client, skipped = build_client(), []
     for start in ("1\n2\n3\n4\n", "0\n1\n2\n3\n4\n"):

@@ -82,23 +82,24 @@ class TrustRules:
 
 
 def find_review(client: Client, event: Event, progress: Mapping[str, Any]) -> str | None:
-    """Return the ID of an event that has completed a review with this progress, if there is one.
+    """Return the ID of the event with the latest completed review, if it has this progress.
 
     Only the agent can write progress, and all of its machines can read it.
     """
-    cursor, has_more = None, event.ordering_sequence != 1
+    found, cursor, has_more = None, None, event.ordering_sequence != 1
     try:
         while has_more:
             page = client.read(cursor, limit=100, projects=[event.project])
             for other in page.events:
                 if other.status == "completed" and other.ordering_key == event.ordering_key:
                     detail = client.event(other.event_id)
-                    if detail.progress == progress and detail.result:
-                        return other.event_id
+                    if isinstance(detail.progress, dict) and detail.result:
+                        found = other.event_id if detail.progress == progress else None
             cursor, has_more = page.next_cursor, page.has_more
     except RestanteError as error:  # A second review does less harm than none.
         log.warning("Cannot read the inbox, so a diff may be reviewed twice: %s", error)
-    return None
+        return None
+    return found
 
 
 def is_from_unknown_forge(event: Mapping[str, Any]) -> bool:
