@@ -364,6 +364,7 @@ def test_option_without_an_effect_is_refused(home: Path, options: str, message: 
         ({"command": "sh", "env": {"PYTHONPATH": "shop"}}, "may change"),
         ({"command": "sh", "env": {"NODE_OPTIONS": "--require ./shop/a.js"}}, "may change"),
         ({"command": "sh", "args": "HUSH"}, "a list of strings in `args`"),
+        ({"command": "sh", "env": {"A": "${input:github-token}"}}, "VS Code"),
         ({"command": "sh", "env": {"A": "${MISSING}"}}, "MISSING"),
         ({"url": "HUSH"}, "starts with https"),
         ({"url": "https://example.com", "headersHelper": "HUSH"}, "headersHelper"),

@@ -124,6 +124,9 @@ class McpConfig:
             return {key: self._expand(name, text) for key, text in value.items()}
         if isinstance(value, list):
             return [self._expand(name, text) for text in value]
+        if "${input:" in str(value):
+            problem = "uses VS Code's ${input:...}. Write ${NAME}, and set NAME with --env-file."
+            raise self._build_error(name, problem)
         return json.dumps(value) if isinstance(value, bool) else _VARIABLE.sub(look_up, value)
 
     @property
