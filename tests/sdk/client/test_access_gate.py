@@ -217,6 +217,12 @@ def test_relay_and_publish_pass_the_gate_with_titles(
         assert [event.title for event in client.claim(limit=3).events] == ["Relayed", "Typed"]
 
 
+def test_env_file_keeps_the_spaces_of_a_multiline_value(tmp_path: Path) -> None:
+    (path := tmp_path / ".env").touch(0o600)
+    path.write_text('  # YAML\n \n  A="a: \r\n  b: 1" \n')
+    assert read_env_file(path) == {"A": "a: \n  b: 1"}
+
+
 def test_env_file_may_have_comments_and_spaces(tmp_path: Path) -> None:
     (path := tmp_path / ".env").touch(0o600)
     path.write_text('A=one # first\r\nB = "t # wo"\nC=#th#ree\nD= # empty\n')

@@ -34,11 +34,11 @@ def read_env_file(path: Path) -> dict[str, str]:
             f"{path} is accessible to other users. Run `chmod 600 {shlex.quote(str(path))}`."
         )
     variables = {}
-    lines = enumerate(map(str.strip, text.split("\n")), 1)
+    lines = enumerate(text.split("\n"), 1)
     for number, line in lines:
-        if not line or line.startswith("#"):
+        if not line.strip() or line.lstrip().startswith("#"):
             continue
-        match = _ASSIGNMENT.fullmatch(line)
+        match = _ASSIGNMENT.fullmatch(line.lstrip())
         if match is None or (value := _unquote(match[2], lines)) is None:
             raise click.BadParameter(f"Line {number} of {path} must be NAME=value or NAME='value'.")
         variables[match[1]] = value
