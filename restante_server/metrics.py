@@ -27,8 +27,8 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from restante.instrumentation import EngineMetric, Measurement
+from restante.models.sources import Outcome
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
-from restante.sources.counts import Outcome
 
 MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
 disable_created_metrics()

@@ -15,7 +15,7 @@ from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
-    CallbackStatus,
+    ListedStatus,
     TenantWebhook,
     WebhookAttemptList,
     attempts_endpoint,
@@ -27,6 +27,7 @@ from restante.callbacks import callbacks as webhook_callbacks
 from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.callbacks.attempts import list_attempts
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
+from restante.models.callbacks import CallbackStatus
 from restante.permissions.roles import Permission
 from restante_server.extensions import app_state
 
@@ -44,7 +45,7 @@ class WebhookDecisionRequest(RequestModel):
 class CallbacksQuery(ListQuery):
     """The query parameters that select a page of callbacks."""
 
-    status: CallbackStatus | None = Field(
+    status: ListedStatus | None = Field(
         default=None, description="Filter by status. Deleted webhooks are never listed."
     )
 
@@ -68,7 +69,7 @@ def list_tenant_webhooks(
     session: Session, call: ApiRequest, query: CallbacksQuery
 ) -> TenantWebhookList:
     """Return a page of the callbacks of all agents in the tenant."""
-    status = None if query.status is None else webhook_callbacks.Status(query.status)
+    status = None if query.status is None else CallbackStatus(query.status)
     page = webhook_callbacks.list_for_review(
         session, call.admin, limit=query.limit, token=query.page_token, status=status
     )

@@ -8,7 +8,7 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.admin.jobs import JOB_EXAMPLE, Job, describe_job
+from blueprints.admin.jobs import JOB_EXAMPLE, BulkJob, describe_job
 from blueprints.api_common import schemas
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.endpoint import Router
@@ -88,7 +88,7 @@ def erase_event(
     status=202,
     idempotent=True,
 )
-def erase_agent(session: Session, call: ApiRequest, agent_id: str, body: EraseRequest) -> Job:
+def erase_agent(session: Session, call: ApiRequest, agent_id: str, body: EraseRequest) -> BulkJob:
     """Start a job that erases a removed agent's data."""
 
     def start() -> str:

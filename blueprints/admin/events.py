@@ -16,10 +16,11 @@ from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
-from restante.bulk.jobs import BulkAction, BulkRequest
+from restante.bulk.jobs import BulkRequest
 from restante.bulk.waiting_events import WaitingFilter
 from restante.errors import RepublishRefused, ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.quarantine.republish import republish
 
@@ -134,7 +135,7 @@ _CANCEL_FIELDS = {
 )
 def cancel_events(
     session: Session, call: ApiRequest, body: BulkCancelRequest
-) -> ApiResponse[jobs.Job]:
+) -> ApiResponse[jobs.BulkJob]:
     """Start a job that cancels pending and scheduled events."""
     chosen = WaitingFilter(**body.filter.model_dump())
     request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or "")

@@ -18,22 +18,23 @@ from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante.bulk import jobs
 from restante.ids import Prefix, decode_id
+from restante.models.bulk import BulkJob as BulkJobModel
 from restante.permissions.roles import Permission
 
-router = Router(admin, tag="Jobs")
+router = Router(admin, tag="Bulk jobs")
 
 
 DRY_RUN_DESCRIPTION = "The counts from a dry run. Nothing was changed."
 
 
-class JobActor(ResponseModel):
+class BulkJobActor(ResponseModel):
     """The actor that started the job."""
 
     kind: str
     id: str | None
 
 
-class Job(ResponseModel):
+class BulkJob(ResponseModel):
     """A bulk action on events, or the result of a dry run."""
 
     job_id: str | None = Field(description="The job's ID. Null for a dry run.")
@@ -82,7 +83,7 @@ class Job(ResponseModel):
         "or lost its agent (`canary_failed`), or it was not completed within 10 minutes of being "
         "claimed (`canary_late`)."
     )
-    actor: JobActor | None
+    actor: BulkJobActor | None
     created_at: UtcTimestamp | None
     finished_at: UtcTimestamp | None
 
@@ -108,37 +109,38 @@ JOB_EXAMPLE: dict[str, Any] = {
     "created_at": schemas.CREATED_AT,
     "finished_at": None,
 }
-DRY_RUN_EXAMPLE = {
-    **JOB_EXAMPLE,
-    "job_id": None,
+_DRY_RUN: dict[str, Any] = {
+    **dict.fromkeys(("job_id", "agent_id", "actor", "created_at", "finished_at")),
+    **dict.fromkeys(("canary_event_id", "stopped_because")),
     "state": "dry_run",
-    "removed": 0,
     "done": 0,
-    "actor": None,
-    "created_at": None,
+    "skipped": 0,
+    "canary": False,
 }
+DRY_RUN_EXAMPLE = {**JOB_EXAMPLE, **_DRY_RUN, "removed": 0}
 
 
-def describe_job(job: jobs.TriageJob) -> Job:
-    """Build the response for a job or a dry run."""
-    return Job.of(
+def describe_job(job: BulkJobModel) -> BulkJob:
+    """Build the response for a job."""
+    return BulkJob.of(
         job,
         job_id=job.public_id,
         agent_id=job.agent_public_id,
-        state=job.state or "dry_run",
+        removed=None,
         reason=job.reason or None,
         stopped_because=job.stop_reason,
-        actor=job.actor_kind and JobActor(kind=job.actor_kind, id=job.actor_id),
+        actor=BulkJobActor(kind=job.actor_kind, id=job.actor_id),
     )
 
 
 def start_or_preview_job(
     session: Session, call: ApiRequest, job_request: jobs.BulkRequest, *, dry_run: bool
-) -> ApiResponse[Job]:
+) -> ApiResponse[BulkJob]:
     """Start the job, or only count for a dry run. A retry with the same key returns the same job."""
     if dry_run:
-        job = jobs.preview_job(session, call.admin, job_request)
-        return ApiResponse(describe_job(job).to_dict())
+        preview = jobs.preview_job(session, call.admin, job_request)
+        action, reason = job_request.action, job_request.reason or None
+        return ApiResponse(BulkJob.of(preview, action=action, reason=reason, **_DRY_RUN).to_dict())
     job_id = run_once(session, call, lambda: jobs.start_job(session, call.admin, job_request).hex())
     job = jobs.read_job(session, call.admin, bytes.fromhex(job_id))
     return ApiResponse(describe_job(job).to_dict(), 202)
@@ -152,7 +154,7 @@ def start_or_preview_job(
     "that starts such a job. Jobs are kept for 30 days after they finish.",
     response_examples={"running": JOB_EXAMPLE},
 )
-def get_job(session: Session, call: ApiRequest, job_id: str) -> Job:
+def get_job(session: Session, call: ApiRequest, job_id: str) -> BulkJob:
     """Return a job's progress."""
     return describe_job(jobs.read_job(session, call.admin, decode_id(Prefix.JOB, job_id)))
 
@@ -170,6 +172,6 @@ def get_job(session: Session, call: ApiRequest, job_id: str) -> Job:
         "cancelled": {**JOB_EXAMPLE, "state": "cancelled", "finished_at": schemas.LATER},
     },
 )
-def cancel_job(session: Session, call: ApiRequest, job_id: str) -> Job:
+def cancel_job(session: Session, call: ApiRequest, job_id: str) -> BulkJob:
     """Stop a job. Events that it has already processed stay as they are."""
     return describe_job(jobs.cancel_job(session, call.admin, decode_id(Prefix.JOB, job_id)))

@@ -22,9 +22,10 @@ from blueprints.api_common.endpoint import Router
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id
-from restante.bulk.jobs import BulkAction, BulkRequest
+from restante.bulk.jobs import BulkRequest
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.models.bulk import BulkAction
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
@@ -194,7 +195,7 @@ class Amendment(fields.RequestModel):
     )
 
 
-class TriageFields(fields.RequestModel):
+class BulkFields(fields.RequestModel):
     """The events to act on, and the reason. A dry run needs no reason."""
 
     filter: QuarantineFilter | None = Field(
@@ -215,12 +216,9 @@ class TriageFields(fields.RequestModel):
         description="Also redrive events that might run twice or in the wrong order. A dry run "
         "counts them in `later_settled` and `beyond_dedup_horizon`.",
     )
-    stagger_seconds: Annotated[
-        float, Field(ge=0, le=3600, allow_inf_nan=False), fields.JSON_FLOAT
-    ] = Field(default=0.0, description="The pause between events, in seconds.")
 
     @model_validator(mode="after")
-    def _validate_required_fields(self) -> TriageFields:
+    def _validate_required_fields(self) -> BulkFields:
         if (self.filter is None) == (self.event_ids is None):
             raise PydanticCustomError("one_of", "Provide either filter or event_ids, but not both.")
         if self.reason is None and not self.dry_run:
@@ -240,16 +238,15 @@ class TriageFields(fields.RequestModel):
             chosen=selection,
             reason=self.reason or "",
             force=self.force,
-            stagger_seconds=self.stagger_seconds,
             **options,
         )
 
 
-class DiscardRequest(TriageFields):
+class DiscardRequest(BulkFields):
     """The quarantined events to discard, and the reason."""
 
 
-class RedriveRequest(TriageFields):
+class RedriveRequest(BulkFields):
     """The events to return to their inboxes, and the reason."""
 
     amend: Amendment | None = Field(
@@ -274,7 +271,7 @@ class RedriveRequest(TriageFields):
         return self
 
 
-TRIAGE_EXAMPLE: dict[str, Any] = {
+BULK_EXAMPLE: dict[str, Any] = {
     "filter": {"failure_signature": GROUP_EXAMPLE["failure_signature"]},
     "reason": jobs.JOB_EXAMPLE["reason"],
 }
@@ -294,9 +291,9 @@ DISCARD_JOB_EXAMPLES = {
     "order. Each event keeps its ID, sequence number and claim generation, and its attempt count "
     "is reset. Set `dry_run` to count the events first.",
     examples={
-        "failure group": TRIAGE_EXAMPLE,
+        "failure group": BULK_EXAMPLE,
         "dry_run": {"filter": {}, "dry_run": True},
-        "canary": {**TRIAGE_EXAMPLE, "canary": True, "stagger_seconds": 0.05},
+        "canary": {**BULK_EXAMPLE, "canary": True},
         "amend": {
             "event_ids": [schemas.EVENT_ID],
             "reason": jobs.JOB_EXAMPLE["reason"],
@@ -312,7 +309,7 @@ DISCARD_JOB_EXAMPLES = {
 )
 def redrive_events(
     session: Session, call: ApiRequest, body: RedriveRequest
-) -> ApiResponse[jobs.Job]:
+) -> ApiResponse[jobs.BulkJob]:
     """Start a job that returns events to their inboxes or publishes a corrected copy."""
     action, options = BulkAction.REDRIVE, dict[str, Any](canary=body.canary)
     if body.amend is not None:
@@ -329,7 +326,7 @@ def redrive_events(
     description="Starts a job that cancels quarantined events. Their payloads are kept until the "
     "events are archived. Set `dry_run` to count the events first.",
     examples={
-        "failure group": {**TRIAGE_EXAMPLE, "reason": _DISCARD_FIELDS["reason"]},
+        "failure group": {**BULK_EXAMPLE, "reason": _DISCARD_FIELDS["reason"]},
         "dry_run": {"filter": {}, "dry_run": True},
     },
     response_examples=DISCARD_JOB_EXAMPLES,
@@ -341,7 +338,7 @@ def redrive_events(
 )
 def discard_events(
     session: Session, call: ApiRequest, body: DiscardRequest
-) -> ApiResponse[jobs.Job]:
+) -> ApiResponse[jobs.BulkJob]:
     """Start a job that cancels quarantined events."""
     job_request = body.to_job_request(session, BulkAction.DISCARD, call.principal)
     return jobs.start_or_preview_job(session, call, job_request, dry_run=body.dry_run)

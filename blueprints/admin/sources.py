@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import AliasPath, BaseModel, ConfigDict, Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
@@ -23,11 +23,11 @@ from blueprints.api_common.responses import (
 )
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
+from restante.models.sources import Outcome, Scheme
+from restante.models.sources import Source as SourceModel
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import manage
-from restante.sources.counts import Outcome
-from restante.sources.schemes import Scheme
 from restante.sources.secrets import MAX_SECRET_LENGTH
 from restante_server.extensions import app_state
 
@@ -128,7 +128,7 @@ class UpdateSourceRequest(SourceOptions, _UpdateFields):
 class DeliveryCount(ResponseModel):
     """The deliveries that had one outcome."""
 
-    count: int
+    count: int = Field(validation_alias="deliveries")
     last_at: UtcTimestamp | None
     last_detail: str | None = Field(
         description="The event type of the last delivery, or the error with which it was refused."
@@ -152,7 +152,7 @@ class _SourceFields(ResponseModel):
     source_id: PublicId
     url: str = Field(description="The URL to give to the provider.")
     name: str
-    project: str
+    project: str = Field(validation_alias=AliasPath("project", "slug"))
     recipients: list[str] = Field(description="The IDs of the agents that get the events.")
     scheme: _SchemeName
 
@@ -289,5 +289,5 @@ def delete_source(session: Session, call: ApiRequest, source_id: str) -> Deleted
     return DeletedSource(source_id=source_id, status="deleted")
 
 
-def _describe(source: manage.SourceDetails) -> Source:
+def _describe(source: SourceModel) -> Source:
     return Source.of(source, url=source.build_url(app_state().settings.public_url))

@@ -30,16 +30,12 @@ from restante.audit.entries import Action
 from restante.auth.denials import DeniedRequest
 from restante.callbacks import registration
 from restante.callbacks.attempts import list_own_attempts
-from restante.callbacks.callbacks import (
-    Callback,
-    CallbackMode,
-    find_callback,
-    list_agent_callbacks,
-)
+from restante.callbacks.callbacks import get_callback, list_agent_callbacks
 from restante.callbacks.challenger import RegistrationKey
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.ids import Prefix, parse_id
+from restante.models.callbacks import Callback, CallbackMode
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 
@@ -186,7 +182,7 @@ def list_webhooks(session: Session, call: ApiRequest, query: ListQuery) -> Webho
 def get_webhook(session: Session, call: ApiRequest, callback_id: str) -> Webhook:
     """Return one of the caller's callbacks."""
     agent = call.principal
-    callback = find_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    callback = get_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     return Webhook.of(callback)
 
 

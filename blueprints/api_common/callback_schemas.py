@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from pydantic import Field
+from pydantic import AliasPath, Field
 
 from blueprints.api_common import responses, schemas
 from blueprints.api_common.auth import Access
 from blueprints.api_common.endpoint import Endpoint, Router
 
-CallbackStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
+ListedStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
 class Webhook(responses.ResponseModel):
@@ -27,7 +27,7 @@ class Webhook(responses.ResponseModel):
         "agent has the `callback` grant."
     )
     max_in_flight: int = Field(description="The maximum number of deliveries in progress at once.")
-    status: CallbackStatus = Field(description="Only an `active` webhook receives deliveries.")
+    status: ListedStatus = Field(description="Only an `active` webhook receives deliveries.")
     status_reason: str | None = Field(
         description="The reason that an administrator or the server gave for the status."
     )
@@ -73,7 +73,7 @@ class ChallengeDetails(responses.ResponseModel):
 class TenantWebhook(Webhook):
     """A webhook, with its agent's name and the details of its last successful challenge."""
 
-    agent_name: str
+    agent_name: str = Field(validation_alias=AliasPath("agent", "name"))
     seen: ChallengeDetails | None = Field(
         description="The details of the last successful challenge, or null.",
         validation_alias="endpoint",

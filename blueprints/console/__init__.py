@@ -56,6 +56,7 @@ from blueprints.console.schedules import schedules
 from blueprints.console.sources import source_secrets, sources
 from blueprints.console.tenant import audit, platform, projects, settings
 from restante.inbox.error_text import summarize_error
+from restante.sources.providers import PROVIDERS
 from restante_server.extensions import app_state
 
 __all__ = ["install"]
@@ -118,6 +119,7 @@ def install(app: Flask) -> None:
     app.jinja_env.globals.update(
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,
+        providers=PROVIDERS,
         actor_labels=audit.ACTOR_LABELS,
     )
     app.jinja_env.tests["event_id"] = filters.is_event_id

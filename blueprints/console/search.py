@@ -18,7 +18,7 @@ from blueprints.console.common.responses import MAX_URL_LENGTH, safe_next_url
 from blueprints.console.common.user import current_user
 from restante.ids import Prefix
 from restante.permissions.roles import Permission
-from restante.quarantine.error_search import ErrorMatch, find_errors
+from restante.quarantine.error_search import ErrorMatch, search_errors
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate
@@ -178,7 +178,7 @@ def _iter_groups(
             [Result(with_query(path, {field: value}), value) for value in values.by_field[field]],
         )
     if current_user.can(Permission.QUARANTINE_READ):
-        errors = find_errors(session, admin, query, limit=limit)
+        errors = search_errors(session, admin, query, limit=limit)
         yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]
 
 

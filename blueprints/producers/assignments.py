@@ -20,9 +20,10 @@ from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante import errors
 from restante.coordination import assignments
-from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
-from restante.ids import Prefix, decode_id, encode_id
+from restante.coordination.routing import MAX_CANDIDATES, list_decisions
+from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
+from restante.models.coordination import RoutingPolicy
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import format_timestamp
@@ -128,16 +129,16 @@ def _render_assignment(
     session: Session, principal: Principal, assignment_id: bytes | None
 ) -> dict[str, Any]:
     """Load and serialize an assignment. Raises NotFound if the principal may not see it."""
-    row = assignments.find_assignment(session, principal, assignment_id)
+    row = assignments.get_assignment(session, principal, assignment_id)
     slugs = {project.id: project.slug for project in principal.projects.values()}
     # `tenant:events:cancel` finds any assignment, but gives no access to its result.
     result = row.result if assignments.may_read(principal, row) else None
     return {
-        "assignment_id": encode_id(Prefix.ASSIGNMENT, row.assignment_id),
+        "assignment_id": row.public_id,
         "project": slugs[row.project_id],
         "state": row.state,
-        "agent_id": row.agent_id and encode_id(Prefix.AGENT, row.agent_id),
-        "event_id": row.event_id and encode_id(Prefix.EVENT, row.event_id),
+        "agent_id": row.agent_public_id,
+        "event_id": row.event_public_id,
         "policy": row.policy,
         "capability": row.capability,
         "routing": list_decisions(session, row.assignment_id),

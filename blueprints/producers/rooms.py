@@ -24,6 +24,8 @@ from restante.coordination import posts, rooms
 from restante.errors import InboxFull, LimitReached, PayloadTooLarge, RecipientRefused
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
+from restante.models.coordination import Room as RoomModel
+from restante.models.coordination import RoomPost as RoomPostModel
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state
@@ -130,7 +132,7 @@ def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> 
         return room_id.hex()
 
     room_id = bytes.fromhex(run_once(session, call, create))
-    room = rooms.find_room(session, call.principal, room_id, ScopeAction.PUBLISH)
+    room = rooms.get_room(session, call.principal, room_id, ScopeAction.PUBLISH)
     return ApiResponse(serialize_room(session, room), 201)
 
 
@@ -159,7 +161,7 @@ def list_rooms(session: Session, call: ApiRequest, query: fields.ListQuery) -> R
 def get_room(session: Session, call: ApiRequest, room_id: str) -> ApiResponse[Room]:
     """Return a room with its members."""
     raw_id = decode_id(Prefix.ROOM, room_id)
-    room = rooms.find_room(session, call.principal, raw_id, ScopeAction.READ)
+    room = rooms.get_room(session, call.principal, raw_id, ScopeAction.READ)
     return ApiResponse(serialize_room(session, room))
 
 
@@ -178,7 +180,7 @@ def add_room_member(
     """Add an agent to a room."""
     raw_id = decode_id(Prefix.ROOM, room_id)
     # Find the room first, so that a caller without access to it learns nothing about agents.
-    room = rooms.find_room(session, call.principal, raw_id, ScopeAction.PUBLISH)
+    room = rooms.get_room(session, call.principal, raw_id, ScopeAction.PUBLISH)
     member_id = resolve_agent_id(session, call.principal.tenant_id, agent_id)
     with report_addresses_as_given({agent_id: member_id}):
         updated = rooms.add_member(session, call.principal, room.id, member_id)
@@ -202,7 +204,7 @@ def remove_room_member(
     return ApiResponse(serialize_room(session, room))
 
 
-def serialize_room(session: Session, room: rooms.Room) -> dict[str, Any]:
+def serialize_room(session: Session, room: RoomModel) -> dict[str, Any]:
     """Serialize a room, loading its members. They come last, unlike in the `Room` schema."""
     read = [RoomMember.of(member).to_dict() for member in rooms.list_room_members(session, room.id)]
     members = [member["agent_id"] for member in read]
@@ -343,9 +345,9 @@ def list_room_posts(
     return ApiResponse({"posts": list(map(_serialize_post, page)), "has_more": has_more})
 
 
-def _serialize_post(post: posts.Post) -> dict[str, Any]:
+def _serialize_post(post: RoomPostModel) -> dict[str, Any]:
     return {
-        "post_id": encode_id(Prefix.POST, post.id),
+        "post_id": encode_id(Prefix.POST, post.post_id),
         "number": post.number,
         "author": post.author,
         "content": Fragment(post.content),

@@ -7,7 +7,7 @@ from contextlib import contextmanager, nullcontext
 from typing import Annotated, Any, Literal
 
 from orjson import Fragment
-from pydantic import BeforeValidator, Field
+from pydantic import AliasPath, BeforeValidator, Field
 from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
@@ -38,6 +38,7 @@ from restante.errors import (
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
+from restante.models.schedules import Schedule as ScheduleModel
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules import manage
 from restante.schedules.cron import MAX_EXPRESSION_CHARACTERS
@@ -124,7 +125,7 @@ class ScheduleSummary(ResponseModel):
     cron: str
     timezone: str
     coalesce: bool
-    project: str
+    project: str = Field(validation_alias=AliasPath("project", "slug"))
     type: str = Field(description="The type of the events.", validation_alias="event_type")
     paused: bool
     paused_reason: str | None = Field(
@@ -217,10 +218,10 @@ def create_schedule(
 
     def create() -> dict[str, Any]:
         with _build_event(session, call, body.event) as publication:
-            schedule_id = manage.create_schedule(
+            schedule = manage.create_schedule(
                 session, creator, call.audit, publication, **body.model_dump(exclude={"event"})
             )
-        return CreatedSchedule.of(manage.get_schedule(session, creator, schedule_id)).to_dict()
+        return CreatedSchedule.of(schedule).to_dict()
 
     return ApiResponse(run_once(session, call, create), 201)
 
@@ -268,13 +269,13 @@ def update_schedule(
 ) -> ApiResponse[Schedule]:
     """Change, pause or resume a schedule."""
     target = (session, call.principal, call.audit, decode_id(Prefix.SCHEDULE, schedule_id))
-    if (body.cron, body.timezone, body.event) != (None, None, None):
+    changes = body.model_dump(exclude={"event", "paused"}, exclude_none=True)
+    if changes or body.event:
         with _build_event(session, call, body.event) if body.event else nullcontext() as event:
-            changed = manage.update_schedule(
-                *target, cron=body.cron, timezone=body.timezone, publication=event
-            )
+            changed = manage.update_schedule(*target, publication=event, **changes)
     elif body.paused is None:
-        raise ValidationFailed.at("", "must have cron, timezone, event or paused")
+        *others, last = UpdateScheduleRequest.model_fields
+        raise ValidationFailed.at("", f"must have {', '.join(others)} or {last}")
     if body.paused is not None:
         changed = (manage.pause_schedule if body.paused else manage.resume_schedule)(*target)
     return ApiResponse(_serialize_schedule(session, changed))
@@ -318,7 +319,7 @@ def _build_event(
         raise
 
 
-def _serialize_schedule(session: Session, found: manage.Schedule) -> dict[str, Any]:
+def _serialize_schedule(session: Session, found: ScheduleModel) -> dict[str, Any]:
     event = _serialize_publication(manage.load_publication(session, found))
     return {**ScheduleSummary.of(found).to_dict(), "event": event}
 

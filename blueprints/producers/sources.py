@@ -21,6 +21,7 @@ from restante import errors
 from restante.ids import Prefix, parse_id
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
+from restante.models.sources import Outcome
 from restante.semaphore import Owner
 from restante.sources.body import (
     END_BYTES,
@@ -30,10 +31,10 @@ from restante.sources.body import (
     DeliveryBody,
     unwrap_form,
 )
-from restante.sources.counts import Outcome
 from restante.sources.delivery import describe_delivery
 from restante.sources.manage import load_receiving_source
 from restante.sources.places import Headers
+from restante.sources.providers import PROVIDERS
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import end_turn, pace
@@ -95,7 +96,9 @@ def _verify(source_id: bytes) -> _VerifiedRequest:
     start, verifier = next(pieces, b""), load()
     check = verifier.start_check(headers)
     rest = admit_pieces(pieces, source_id) if len(start) > kept else ()
-    is_wrapped = verifier.source.scheme.provider.signs_form_field and start.startswith(FORM_PREFIX)
+    is_wrapped = PROVIDERS[verifier.source.scheme].signs_form_field and start.startswith(
+        FORM_PREFIX
+    )
     signed = unwrap_form(start, rest) if is_wrapped else chain([start], rest)
     body = DeliveryBody(next(signed), limit, pace, is_form=is_form)
     check.update(body.start)

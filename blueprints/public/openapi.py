@@ -257,7 +257,7 @@ TAGS = {
     "project.",
     "Quarantine": "Inspect, redrive and discard the failed events in quarantine (dead-letter "
     "queue).",
-    "Jobs": "Track and cancel redrive and discard jobs.",
+    "Bulk jobs": "Track and stop the jobs that redrive, discard, cancel or erase many events.",
     "Webhook administration": "Review, approve and suspend the webhooks of all agents.",
     "Tenant": "Manage the settings that apply to the whole tenant.",
     "Audit log": "Read the record of administrative actions and denied requests.",

@@ -30,7 +30,7 @@ from restante.storage.statements import CompiledStatement
 
 SERVER_ACTOR = "restante"
 _CLOSE_EVENT = CompiledStatement(
-    update(A2AMessage).filter_by(event_id=bindparam("event")).values(is_open=False)
+    update(A2AMessage).where(A2AMessage.event_id == bindparam("event")).values(is_open=False)
 )
 
 
@@ -51,7 +51,7 @@ def update_tasks(session: Session, changes: Sequence[Change]) -> None:
             by_task.setdefault(task_ids[change.row.event_id], []).append(change)
     # The end of one event can cancel the task's other events, which must be locked before the task.
     ending = {t for t, moved in by_task.items() if any(c.state in ENDED_STATES for c in moved)}
-    open_events = tasks.find_open_events(session, ending) if ending else {}
+    open_events = tasks.load_open_events(session, ending) if ending else {}
     tasks.lock_events(session, open_events.keys() - task_ids.keys())
     remaining: dict[bytes, set[bytes]] = defaultdict(set)
     for event_id, task_id in open_events.items():
@@ -71,9 +71,9 @@ def cancel_task(session: Session, channel: Channel, public_id: str) -> tasks.Tas
         TaskNotFound: The caller has no such task with this agent.
         TaskNotCancelable: The task has already ended.
     """
-    task = tasks.find_task(session, channel, public_id)
+    task = tasks.get_task(session, channel, public_id)
     tasks.lock_ordering_key(session, task)
-    open_events = tasks.find_open_events(session, [task.task_id])
+    open_events = tasks.load_open_events(session, [task.task_id])
     tasks.lock_events(session, open_events)
     writer = tasks.lock_task(session, task.task_id)
     if writer.task.is_terminal:
@@ -92,8 +92,10 @@ def cancel_idle_tasks(session: Session, tenant_id: bytes, agent_id: bytes, limit
     Such a task has no event that would end it. The inbox is closed, so no message can arrive, and
     the task's lock is enough. This is `EngineContext.on_removal`.
     """
-    query = select(A2ATask.task_id).filter_by(
-        tenant_id=tenant_id, agent_id=agent_id, state=TaskState.INPUT_REQUIRED.value
+    query = select(A2ATask.task_id).where(
+        A2ATask.tenant_id == tenant_id,
+        A2ATask.agent_id == agent_id,
+        A2ATask.state == TaskState.INPUT_REQUIRED.value,
     )
     task_ids = sorted(session.scalars(query.limit(limit)))
     message = AgentMessage(parts=[Part(text=f"The request was cancelled: {RECIPIENT_REMOVED}")])

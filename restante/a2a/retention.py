@@ -34,6 +34,6 @@ def prune_tasks(session: Session) -> int:
     ).all()
     for task_id in task_ids:
         # With a list of ids, the database may scan a small table and wait for other tasks' rows.
-        for table in (A2AMessage.__table__, A2AEntry.__table__, A2ATask.__table__):
-            session.execute(delete(table).where(table.c.task_id == task_id))
+        for model in (A2AMessage, A2AEntry, A2ATask):
+            session.execute(delete(model).where(model.task_id == task_id))
     return len(task_ids)

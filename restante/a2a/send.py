@@ -60,13 +60,13 @@ def send_message(
     # With this lock, a concurrent repeat waits here and then finds the first request's message.
     lock_inboxes(session, [channel.agent_id])
     if (earlier := _find_earlier_task(session, message, **hashes)) is not None:
-        return tasks.find_task(session, channel, earlier)
+        return tasks.get_task(session, channel, earlier)
     task = (_continue_task if message.task_id else _build_task)(session, channel, message)
     event = _publish(session, channel, task, message, traceparent)
     open_events: set[bytes] = set()
     if event.state is State.QUARANTINED:
         # This ends the task and cancels its other events, which must be locked before the task.
-        open_events.update(tasks.find_open_events(session, [task.task_id]))
+        open_events.update(tasks.load_open_events(session, [task.task_id]))
         tasks.lock_events(session, open_events)
     writer = (
         tasks.lock_task(session, task.task_id)
@@ -92,7 +92,7 @@ def _find_earlier_task(
     session: Session, message: CallerMessage, *, key_hash: bytes, body_hash: bytes
 ) -> str | None:
     """Return the public id of the task that already has this message, or None."""
-    query = select(A2AMessage.__table__).filter_by(key_hash=key_hash)
+    query = select(A2AMessage.__table__).where(A2AMessage.key_hash == key_hash)
     row = session.execute(query).first()
     if row is None:
         return None
@@ -111,7 +111,7 @@ def _build_task(session: Session, channel: Channel, message: CallerMessage) -> t
         tenant_id=channel.caller.tenant_id,
         agent_id=channel.agent_id,
         caller_id=channel.caller.id,
-        project_id=channel.choose_project(_get_project_slug(message)).id,
+        project_id=channel.choose_project(_find_project_slug(message)).id,
         context_id=context_id.encode(),
         context_hash=hash_key(context_id),
         status_at=database_now(session),
@@ -120,16 +120,16 @@ def _build_task(session: Session, channel: Channel, message: CallerMessage) -> t
 
 def _continue_task(session: Session, channel: Channel, message: CallerMessage) -> tasks.Task:
     """Lock the ordering key of a message's task, and return the task if it accepts the message."""
-    task = tasks.find_task(session, channel, message.task_id)
+    task = tasks.get_task(session, channel, message.task_id)
     if message.context_id and message.context_id.encode() != task.context_id:
         raise InvalidParams("The contextId is not that of the task. Leave it out, or correct it.")
-    slug = _get_project_slug(message)
+    slug = _find_project_slug(message)
     if slug is not None and channel.choose_project(slug).id != task.project_id:
         raise InvalidParams(
             f"The task is not in the project {slug}. Leave out metadata.project, or start a new task."
         )
     tasks.lock_ordering_key(session, task)
-    task = tasks.find_task(session, channel, message.task_id)  # It may have ended before the lock.
+    task = tasks.get_task(session, channel, message.task_id)  # It may have ended before the lock.
     if task.is_terminal:
         raise UnsupportedOperation(
             f"The task has ended in {task.state}. Leave out taskId to start a new task."
@@ -157,7 +157,7 @@ def _publish(
         type=A2A_REQUEST,
         payload=_serialize_payload(session, payload),
         correlation_id=_derive_correlation_id(context_id),
-        causation_id=_get_causation_id(message),
+        causation_id=_find_causation_id(message),
         ordering_key=task.public_id,
         traceparent=traceparent,
     )
@@ -192,7 +192,7 @@ def _derive_correlation_id(context_id: str) -> str:
     return f"sha256:{hash_key(context_id).hex()}"
 
 
-def _get_project_slug(message: CallerMessage) -> str | None:
+def _find_project_slug(message: CallerMessage) -> str | None:
     """Return the message's `metadata.project`, or None if it is missing."""
     slug = (message.metadata or {}).get("project")
     if slug is not None and (type(slug) is not str or not 1 <= len(slug) <= 64):
@@ -200,7 +200,7 @@ def _get_project_slug(message: CallerMessage) -> str | None:
     return slug
 
 
-def _get_causation_id(message: CallerMessage) -> str | None:
+def _find_causation_id(message: CallerMessage) -> str | None:
     """Return `metadata.causation_id` if it is an event id. Callers may use it for their own ids."""
     value = (message.metadata or {}).get("causation_id")
     return value if type(value) is str and decode_id(Prefix.EVENT, value) else None

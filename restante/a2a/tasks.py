@@ -91,7 +91,7 @@ class Task:
         return self.state in models.TERMINAL_STATES
 
 
-def find_task(session: Session, channel: Channel, public_id: str) -> Task:
+def get_task(session: Session, channel: Channel, public_id: str) -> Task:
     """Return one of the caller's tasks with the agent, without a lock. Raises TaskNotFound."""
     task_id = decode_id(Prefix.TASK, public_id) or bytes(16)
     row = session.execute(select(A2ATask.__table__).where(A2ATask.task_id == task_id)).first()
@@ -104,7 +104,7 @@ def find_task(session: Session, channel: Channel, public_id: str) -> Task:
     return Task(**row._asdict())
 
 
-def find_open_events(session: Session, task_ids: Collection[bytes]) -> dict[bytes, bytes]:
+def load_open_events(session: Session, task_ids: Collection[bytes]) -> dict[bytes, bytes]:
     """Return the task id of each event that these tasks still follow, by event id."""
     rows = session.execute(
         select(A2AMessage.event_id, A2AMessage.task_id).where(

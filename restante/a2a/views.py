@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.models import TaskState
-from restante.a2a.tasks import EntryKind, Task, find_open_events, find_task
+from restante.a2a.tasks import EntryKind, Task, get_task, load_open_events
 from restante.inbox.answers import build_answered_by
 from restante.inbox.rows import select_by_event_id
 from restante.inbox.timers import run_due
@@ -33,10 +33,10 @@ def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task,
     Raises:
         TaskNotFound: The caller has no such task with this agent.
     """
-    task = find_task(session, channel, public_id)
+    task = get_task(session, channel, public_id)
     if not task.is_active:
         return task, None
-    event_ids = sorted(find_open_events(session, [task.task_id]))
+    event_ids = sorted(load_open_events(session, [task.task_id]))
     query = select_by_event_id(func.min(InboxEvent.due_at))
     due_at = session.scalar(query.where(InboxEvent.event_id.in_(event_ids)))
     if due_at is None:
@@ -44,7 +44,7 @@ def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task,
     if (seconds := (due_at - database_now(session)).total_seconds()) > 0:
         return task, seconds
     run_due(session, channel.agent_id, nowait=True)
-    return find_task(session, channel, public_id), LOCKED_TIMER_SECONDS
+    return get_task(session, channel, public_id), LOCKED_TIMER_SECONDS
 
 
 def serialize_task(session: Session, task: Task, history_length: int | None = None) -> Json:

@@ -10,10 +10,9 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, false, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
@@ -25,37 +24,18 @@ from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.publishing.presence import get_presences
 from restante.models.accounts import Client
 from restante.models.audit import AuditEntry
-from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_may_amend
 from restante.quarantine.selection import (
+    BulkSelection,
     FailureFilter,
-    TriageSelection,
     select_by_filter,
     select_by_ids,
 )
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_many
+from restante.storage.loading import change_rows, get_or_raise, insert_many
 from restante.storage.pagination import Page, fetch_page
-
-
-class BulkAction(StrEnum):
-    """The action that a job applies to each event."""
-
-    REDRIVE = "redrive"
-    DISCARD = "discard"
-    AMEND = "amend"
-    CANCEL = "cancel"
-    ERASE = "erase"
-
-
-class JobState(StrEnum):
-    """The state of a bulk job."""
-
-    RUNNING = "running"
-    COMPLETED = "completed"
-    CANCELLED = "cancelled"
-
 
 REQUIRED_PERMISSIONS = {
     BulkAction.REDRIVE: Permission.EVENTS_REDRIVE,
@@ -82,7 +62,6 @@ class BulkRequest:
 
     Attributes:
         chosen: A filter, or event ids in the order given. None stands for a malformed id.
-        stagger_seconds: The pause between events.
         amended_payload: The new payload, for AMEND.
         expected: The total from a dry run. The job is rejected if the total has changed.
         canary: Process one event first, and the rest only after that event is completed.
@@ -92,103 +71,38 @@ class BulkRequest:
     chosen: FailureFilter | WaitingFilter | Sequence[bytes | None]
     reason: str
     force: bool = False
-    stagger_seconds: float = 0
     amended_payload: bytes | None = None
     expected: int | None = None
     canary: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TriageJob:
-    """A bulk job, or the result of a dry run if `job_id` is None. Times are in UTC.
+class JobPreview:
+    """The result of a dry run. The counts are those that a `BulkJob` would have.
 
     Attributes:
-        removed: In a dry run, the events that cannot run because their agent was removed.
-        canary_id: The event that was processed first.
-        canary_sent_at: When the canary returned to its inbox.
-        resumed_at: When the job stopped waiting for the canary and went on.
-        needs_attention: The canary stopped the job, and nobody has continued or dismissed it.
-        continued_as: The job that took over the remaining events.
-        agent_id: The removed agent whose events the job cancels or erases.
-        inboxes: In a dry run, pairs of agent id and event count, largest count first.
-        outcomes: In a dry run, pairs of an `OVERALL_OUTCOME` and its number of matching events.
-        first_event_id: In a dry run, the event that would be processed first.
+        removed: The events that cannot run because their agent was removed.
+        inboxes: Pairs of agent id and event count, largest count first.
+        outcomes: Pairs of an `OVERALL_OUTCOME` and its number of matching events.
+        first_event_id: The event that would be processed first.
     """
 
-    job_id: bytes | None
-    action: BulkAction
-    state: JobState | None
-    reason: str
     matched: int
     later_settled: int
     beyond_dedup_horizon: int
     capped: bool
     total: int
-    done: int = 0
-    skipped: int = 0
-    removed: int | None = None
-    actor_kind: str | None = None
-    actor_id: str | None = None
-    created_at: datetime | None = None
-    finished_at: datetime | None = None
-    stagger_ms: int = 0
-    canary: bool = False
-    canary_id: bytes | None = None
-    canary_sent_at: datetime | None = None
-    resumed_at: datetime | None = None
-    stop_reason: str | None = None
-    needs_attention: bool = False
-    continued_as: bytes | None = None
-    agent_id: bytes | None = None
+    removed: int | None
     inboxes: tuple[tuple[str, int], ...] = ()
     outcomes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
-
-    @property
-    def public_id(self) -> str | None:
-        """The `job_…` id, or None for a dry run."""
-        return None if self.job_id is None else encode_id(Prefix.JOB, self.job_id)
-
-    @property
-    def remaining(self) -> int:
-        """The number of events that the job has not reached."""
-        return self.total - self.done - self.skipped
-
-    @property
-    def awaits_canary(self) -> bool:
-        """Whether the job has sent its canary and waits for the agent to complete it."""
-        is_running = self.state is JobState.RUNNING
-        return is_running and self.canary_id is not None and self.resumed_at is None
-
-    @property
-    def can_be_stopped(self) -> bool:
-        """Whether a member may stop the job. Nothing else would end a removed agent's events."""
-        return self.action is not BulkAction.CANCEL or self.agent_id is None
-
-    @property
-    def continued_as_public_id(self) -> str | None:
-        """The `job_…` id of the job that took over the remaining events, if any."""
-        return None if self.continued_as is None else encode_id(Prefix.JOB, self.continued_as)
-
-    @property
-    def agent_public_id(self) -> str | None:
-        """The `agt_…` id of the removed agent that the job works on, if any."""
-        return None if self.agent_id is None else encode_id(Prefix.AGENT, self.agent_id)
-
-    @property
-    def canary_event_id(self) -> str | None:
-        """The `evt_…` id of the canary event, if any."""
-        return None if self.canary_id is None else encode_id(Prefix.EVENT, self.canary_id)
-
-
-JOBS = RowLoader(TriageJob, BulkJob.__table__)
 
 
 class SelectionChanged(ValidationFailed):
     """The selection has changed since the dry run, so no job was started."""
 
 
-def preview_job(session: Session, admin: AdminCaller, request: BulkRequest) -> TriageJob:
+def preview_job(session: Session, admin: AdminCaller, request: BulkRequest) -> JobPreview:
     """Return what the job would do now, without changing anything (a dry run)."""
     selection = _select_events(session, admin, request)
     event_ids = _eligible_ids(request, selection)
@@ -228,7 +142,6 @@ def start_job(session: Session, admin: AdminCaller, request: BulkRequest) -> byt
         request.reason,
         has_work=summary.total > 0,
         forced=request.force,
-        stagger_ms=round(request.stagger_seconds * 1000),
         amended_payload=request.amended_payload,
         canary=canary,
         **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
@@ -258,8 +171,8 @@ def insert_job(
 ) -> bytes:
     """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
     job_id, now, actor = new_id(), database_now(session), admin.audit.actor
-    session.execute(
-        insert(BulkJob).values(
+    session.add(
+        BulkJob(
             job_id=job_id,
             tenant_id=admin.tenant_id,
             action=action,
@@ -273,24 +186,25 @@ def insert_job(
             **columns,
         )
     )
+    session.flush()
     return job_id
 
 
-def read_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> TriageJob:
+def read_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> BulkJob:
     """Return one of the tenant's jobs, or raise NotFound."""
     admin.require(Permission.QUARANTINE_READ, *REQUIRED_PERMISSIONS.values())
-    job = _get_job(session, admin.tenant_id, job_id)
+    job = get_job(session, admin.tenant_id, job_id)
     admin.require(Permission.QUARANTINE_READ, REQUIRED_PERMISSIONS[job.action])
     return job
 
 
-def cancel_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> TriageJob:
+def cancel_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> BulkJob:
     """Stop a running job and return it. A job that has ended is left unchanged.
 
     Raises:
         ValidationFailed: The job is cancelling the events of a removed agent.
     """
-    found = _get_job(session, admin.tenant_id, job_id)
+    found = get_job(session, admin.tenant_id, job_id)
     admin.require(REQUIRED_PERMISSIONS[found.action])
     if found.state == JobState.RUNNING and not found.can_be_stopped:
         raise ValidationFailed.at(
@@ -299,17 +213,17 @@ def cancel_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> Tr
     # A redrive keeps its items, so that it can be continued (see `remaining`).
     if found.state == JobState.RUNNING and found.action != BulkAction.REDRIVE:
         # Lock order: the job's items, then the job, as in the runner.
-        session.execute(delete(BulkJobItem).filter_by(job_id=found.job_id))
+        session.execute(delete(BulkJobItem).where(BulkJobItem.job_id == found.job_id))
     ended = change_rows(
         session,
         update(BulkJob)
-        .filter_by(job_id=found.job_id, state=JobState.RUNNING)
+        .where(BulkJob.job_id == found.job_id, BulkJob.state == JobState.RUNNING)
         .values(build_end_values(JobState.CANCELLED, database_now(session)))
         .values(amended_payload=None),
     )
     if ended:
         admin.record(session, Action.JOB_CANCEL, found.public_id)
-    return _get_job(session, admin.tenant_id, job_id)
+    return get_job(session, admin.tenant_id, job_id)
 
 
 def _format_total(total: int, *, canary: bool) -> str:
@@ -323,7 +237,7 @@ def build_end_values(state: JobState, now: datetime) -> dict[str, Any]:
     return {"state": state, "finished_at": now, "due_at": None}
 
 
-def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -> TriageSelection:
+def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -> BulkSelection:
     tenant_id, to_run = admin.tenant_id, request.action is not BulkAction.DISCARD
     admin.require(REQUIRED_PERMISSIONS[request.action])
     if request.action is BulkAction.AMEND:
@@ -339,30 +253,28 @@ def _select_events(session: Session, admin: AdminCaller, request: BulkRequest) -
     return _put_online_first(session, found) if request.canary and to_run else found
 
 
-def _put_online_first(session: Session, selection: TriageSelection) -> TriageSelection:
+def _put_online_first(session: Session, selection: BulkSelection) -> BulkSelection:
     """Move the inboxes of agents that can claim now to the front, so that one gets the canary."""
     recipient_ids = list(dict.fromkeys(selection.recipients.values()))[:MAX_CANARY_INBOXES]
     if len(recipient_ids) < 2:
         return selection
     presences = get_presences(session, recipient_ids)
-    may_claim = select(Client.principal_id).filter_by(status=ClientStatus.ACTIVE, paused=False)
+    may_claim = select(Client.principal_id).where(
+        Client.status == ClientStatus.ACTIVE, Client.paused == false()
+    )
     rows = session.scalars(may_claim.where(Client.principal_id.in_(presences)))
     online = {agent_id for agent_id in rows if presences[agent_id]["mode"] != "away"}
     events = sorted(selection.events, key=lambda id_: selection.recipients[id_] not in online)
     return replace(selection, events=events)
 
 
-def _eligible_ids(request: BulkRequest, selection: TriageSelection) -> list[bytes]:
+def _eligible_ids(request: BulkRequest, selection: BulkSelection) -> list[bytes]:
     force = request.force or request.action is BulkAction.DISCARD
     return selection.eligible_ids(force=force)
 
 
-def _summarize(request: BulkRequest, selection: TriageSelection) -> TriageJob:
-    return TriageJob(
-        job_id=None,
-        action=request.action,
-        state=None,
-        reason=request.reason,
+def _summarize(request: BulkRequest, selection: BulkSelection) -> JobPreview:
+    return JobPreview(
         matched=len(selection.events),
         later_settled=len(selection.late),
         beyond_dedup_horizon=len(selection.forgotten),
@@ -374,16 +286,10 @@ def _summarize(request: BulkRequest, selection: TriageSelection) -> TriageJob:
     )
 
 
-def find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> Any:
-    """Return the row of one of the tenant's jobs, or raise NotFound."""
-    return fetch_one(
-        session, select(BulkJob.__table__).filter_by(tenant_id=tenant_id, job_id=job_id)
-    )
-
-
-def _get_job(session: Session, tenant_id: bytes, job_id: bytes | None) -> TriageJob:
-    query = JOBS.select().where(BulkJob.tenant_id == tenant_id, BulkJob.job_id == job_id)
-    return JOBS.one(session, query)
+def get_job(session: Session, tenant_id: bytes, job_id: bytes | None) -> BulkJob:
+    """Return one of the tenant's jobs without checking permissions, or raise NotFound."""
+    query = select(BulkJob).where(BulkJob.tenant_id == tenant_id, BulkJob.job_id == job_id)
+    return get_or_raise(session, query)
 
 
 _COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", "total")
@@ -391,18 +297,18 @@ _COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", 
 
 def list_jobs(
     session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
-) -> Page[TriageJob]:
+) -> Page[BulkJob]:
     """Return a page of the tenant's jobs, newest first."""
     admin.require(Permission.QUARANTINE_READ)
     list_key = ("jobs", admin.tenant_id.hex())
-    query = JOBS.select().where(BulkJob.tenant_id == admin.tenant_id)
+    query = select(BulkJob).where(BulkJob.tenant_id == admin.tenant_id)
     page = fetch_page(
         session, query, list_key, by=BulkJob.job_id, limit=limit, token=token, descending=True
     )
-    return page.map(JOBS.build)
+    return page.map(lambda row: row[0])
 
 
-def find_cancelling_actor(session: Session, admin: AdminCaller, job: TriageJob) -> str | None:
+def find_cancelling_actor(session: Session, admin: AdminCaller, job: BulkJob) -> str | None:
     """Return the actor who cancelled the job, according to the audit log.
 
     The result is an `opr_…` or `svc_…` id, or the actor's kind if it has no id. It is None if the

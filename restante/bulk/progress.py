@@ -9,7 +9,7 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
-from restante.bulk.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
+from restante.bulk.jobs import QUARANTINE_ACTIONS
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.models.inbox import EventFailure
 from restante.permissions.roles import Permission
@@ -31,7 +31,7 @@ class JobProgress:
         truncated: The job has more than SCAN_LIMIT events left.
     """
 
-    job: TriageJob
+    job: BulkJob
     remaining: tuple[CauseCount, ...]
     truncated: bool
 
@@ -63,22 +63,20 @@ def list_job_progress(
     report only this job.
     """
     admin.require(Permission.QUARANTINE_READ)
-    query = JOBS.select().where(BulkJob.tenant_id == admin.tenant_id, BulkJob.due_at.is_not(None))
+    query = select(BulkJob).where(BulkJob.tenant_id == admin.tenant_id, BulkJob.due_at.is_not(None))
     if job_id is not None:
         query = query.where(BulkJob.job_id == job_id)
     query = query.where(BulkJob.action.in_(sorted(QUARANTINE_ACTIONS)))
-    jobs = JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(MAX_JOBS))
+    jobs = list(session.scalars(query.order_by(BulkJob.job_id.desc()).limit(MAX_JOBS)))
     return [_load_progress(session, job, target) for job in jobs]
 
 
 def _load_progress(
-    session: Session, job: TriageJob, target: FailureFilter | Sequence[bytes | None] | None
+    session: Session, job: BulkJob, target: FailureFilter | Sequence[bytes | None] | None
 ) -> JobProgress:
-    if job.created_at is None:  # A dry run is not stored, so it has no remaining events.
-        return JobProgress(job, (), truncated=False)
     next_items = (
         select(BulkJobItem.event_id)
-        .filter_by(job_id=job.job_id)
+        .where(BulkJobItem.job_id == job.job_id)
         .order_by(BulkJobItem.ordinal)
         .limit(SCAN_LIMIT)
         .subquery()

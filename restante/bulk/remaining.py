@@ -18,7 +18,7 @@ from restante.audit.entries import Action
 from restante.bulk import jobs
 from restante.ids import Prefix, encode_id
 from restante.inbox.failures import OVERALL_OUTCOME
-from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.bulk import BulkJob, BulkJobItem, JobState
 from restante.models.inbox import EventFailure
 from restante.models.types import Id
 from restante.permissions.roles import Permission
@@ -42,22 +42,28 @@ def skip_canary(session: Session, admin: AdminCaller, job_id: bytes | None) -> N
         NotFound: The tenant has no such job.
     """
     admin.require(Permission.EVENTS_REDRIVE)
-    job, now = jobs.find_job_row(session, admin.tenant_id, job_id), database_now(session)
+    job, now = jobs.get_job(session, admin.tenant_id, job_id), database_now(session)
     resumed = change_rows(
         session,
         update(BulkJob)
-        .filter_by(job_id=job.job_id, state=jobs.JobState.RUNNING, resumed_at=None)
+        .where(
+            BulkJob.job_id == job.job_id,
+            BulkJob.state == JobState.RUNNING,
+            BulkJob.resumed_at.is_(None),
+        )
         .where(BulkJob.canary_id.is_not(None))
         .values(resumed_at=now, due_at=now),
     )
     if resumed:
-        _audit(session, admin, Action.JOB_CONTINUE, job, "Did not wait for the first event")
+        admin.record(
+            session, Action.JOB_CONTINUE, job.public_id, reason="Did not wait for the first event"
+        )
 
 
 def continue_job(
     session: Session, admin: AdminCaller, job_id: bytes | None, *, canary: bool = False
 ) -> bytes | None:
-    """Start a job for the events that a stopped job did not reach, at the same rate.
+    """Start a job for the events that a stopped job did not reach.
 
     Pass `canary` to try another event first.
 
@@ -69,8 +75,8 @@ def continue_job(
         NotFound: The tenant has no such job.
     """
     admin.require(Permission.EVENTS_REDRIVE)
-    job = jobs.find_job_row(session, admin.tenant_id, job_id)
-    if job.state != jobs.JobState.CANCELLED:
+    job = jobs.get_job(session, admin.tenant_id, job_id)
+    if job.state != JobState.CANCELLED:
         return None
     # Lock order: the job's items, then the job. The first item serves as the lock of the list.
     is_remaining = BulkJobItem.job_id == job.job_id
@@ -82,16 +88,14 @@ def continue_job(
         .with_for_update()
     )
     if first is None:
-        continued_as: bytes | None = jobs.find_job_row(session, job.tenant_id, job_id).continued_as
-        return continued_as
+        return jobs.get_job(session, job.tenant_id, job_id).continued_as
     total = session.execute(select(func.count()).where(is_remaining)).scalar_one()
     new_id = jobs.insert_job(
         session,
         admin,
-        jobs.BulkAction(job.action),
+        job.action,
         job.reason,
         forced=job.forced,
-        stagger_ms=job.stagger_ms,
         canary=canary,
         matched=total,
         total=total,
@@ -102,7 +106,7 @@ def continue_job(
     )
     _drop_remaining(session, job.job_id, continued_as=new_id)
     reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
-    _audit(session, admin, Action.JOB_CONTINUE, job, reason)
+    admin.record(session, Action.JOB_CONTINUE, job.public_id, reason=reason)
     return new_id
 
 
@@ -113,27 +117,27 @@ def dismiss_job(session: Session, admin: AdminCaller, job_id: bytes | None) -> N
         NotFound: The tenant has no such job.
     """
     admin.require(Permission.EVENTS_REDRIVE)
-    job = jobs.find_job_row(session, admin.tenant_id, job_id)
+    job = jobs.get_job(session, admin.tenant_id, job_id)
     dismissed = change_rows(
         session,
         update(BulkJob)
-        .filter_by(job_id=job.job_id, needs_attention=True)
+        .where(BulkJob.job_id == job.job_id, BulkJob.needs_attention == true())
         .values(needs_attention=False),
     )
     if dismissed:
-        _audit(session, admin, Action.JOB_DISMISS, job)
+        admin.record(session, Action.JOB_DISMISS, job.public_id)
 
 
-def list_stopped_jobs(session: Session, admin: AdminCaller, *, limit: int) -> list[jobs.TriageJob]:
+def list_stopped_jobs(session: Session, admin: AdminCaller, *, limit: int) -> list[BulkJob]:
     """Return the jobs that their first event stopped and that need a decision, newest first."""
     admin.require(Permission.QUARANTINE_READ)
-    query = jobs.JOBS.select().where(*_needs_attention(admin.tenant_id))
-    return jobs.JOBS.all(session, query.order_by(BulkJob.job_id.desc()).limit(limit))
+    query = select(BulkJob).where(*_needs_attention(admin.tenant_id))
+    return list(session.scalars(query.order_by(BulkJob.job_id.desc()).limit(limit)))
 
 
 def has_remaining(session: Session, job_id: bytes | None) -> bool:
     """Return whether a job still has a list of events that it has not reached."""
-    query = select(BulkJobItem.ordinal).filter_by(job_id=job_id).limit(1)
+    query = select(BulkJobItem.ordinal).where(BulkJobItem.job_id == job_id).limit(1)
     return session.scalar(query) is not None
 
 
@@ -174,12 +178,5 @@ def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:
 def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
     session.execute(delete(BulkJobItem).where(BulkJobItem.job_id == job_id))
     session.execute(
-        update(BulkJob).filter_by(job_id=job_id).values(needs_attention=False, **values)
+        update(BulkJob).where(BulkJob.job_id == job_id).values(needs_attention=False, **values)
     )
-
-
-def _audit(
-    session: Session, admin: AdminCaller, action: Action, job: Any, reason: str | None = None
-) -> None:
-    target = encode_id(Prefix.JOB, job.job_id)
-    admin.record(session, action, target, reason=reason)

@@ -14,14 +14,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
-from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, select, true, update
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, undefer
 
 from restante.audit.entries import Actor, ActorKind
-from restante.bulk.jobs import BulkAction, JobState, build_end_values
+from restante.bulk.jobs import build_end_values
 from restante.bulk.remaining import close_resolved_jobs
 from restante.context import context
 from restante.errors import NotFound, RestanteError
@@ -29,13 +28,13 @@ from restante.inbox import cancel, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
-from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState, StopReason
 from restante.models.inbox import EventFailure, InboxEvent
 from restante.models.types import not_null
 from restante.quarantine import amend, redrive
 from restante.quarantine.selection import was_quarantined_by
 from restante.storage.clock import database_now
-from restante.storage.loading import change_rows, count_rows
+from restante.storage.loading import change_rows, count_rows, load_detached
 from restante.storage.tenant_status import not_suspended
 
 CANARY_TIMEOUT = timedelta(minutes=10)
@@ -46,32 +45,25 @@ IDLE_POLL_INTERVAL = timedelta(seconds=10)
 IDLE_AFTER = timedelta(minutes=1)
 
 
-class StopReason(StrEnum):
-    """The reason why a job stopped after its canary."""
-
-    FAILED = "canary_failed"
-    LATE = "canary_late"
-
-
 def start_canary(session: Session, event_id: bytes) -> dict[str, Any]:
     """Return the job's column values for a canary that has just been sent."""
     now = database_now(session)
     return {"canary_id": event_id, "canary_sent_at": now, "due_at": now + CANARY_POLL_INTERVAL}
 
 
-def check_canary(session: Session, job: Any) -> dict[str, Any]:
+def check_canary(session: Session, job: BulkJob) -> dict[str, Any]:
     """Check the canary, and return column values that make the job wait, resume or stop."""
-    now = database_now(session)
+    now, sent_at = database_now(session), not_null(job.canary_sent_at)
     try:
-        event = rows.find_event(session, job.canary_id, without=CONTENT_COLUMNS)
+        event = rows.find_event(session, not_null(job.canary_id), without=CONTENT_COLUMNS)
     except NotFound:
         return _stop(job, StopReason.FAILED, now)
     if event.state is State.COMPLETED:
         return {"due_at": now, "resumed_at": now}
-    if _has_failed(session, event, since=job.canary_sent_at):
+    if _has_failed(session, event, since=sent_at):
         return _stop(job, StopReason.FAILED, now)
     if event.state is not State.CLAIMED:
-        is_idle = now - job.canary_sent_at >= IDLE_AFTER
+        is_idle = now - sent_at >= IDLE_AFTER
         pause = IDLE_POLL_INTERVAL if is_idle else CANARY_POLL_INTERVAL
         return {"due_at": now + pause}
     if now >= event.row.claimed_at + CANARY_TIMEOUT:
@@ -83,13 +75,15 @@ def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) 
     """Return whether an event that is not completed has failed again or can never complete."""
     if event.state in FINAL_STATES or event.state is State.QUARANTINED:
         return True
-    failed_at = session.scalar(select(EventFailure.failed_at).filter_by(event_id=event.event_id))
+    failed_at = session.scalar(
+        select(EventFailure.failed_at).where(EventFailure.event_id == event.event_id)
+    )
     if redrive.is_removed(session, event.recipient_id):
         return True
     return failed_at is not None and failed_at > since
 
 
-def _stop(job: Any, reason: StopReason, now: datetime) -> dict[str, Any]:
+def _stop(job: BulkJob, reason: StopReason, now: datetime) -> dict[str, Any]:
     """Return the column values of a stopped job. It keeps its remaining events."""
     return {
         **build_end_values(JobState.CANCELLED, now),
@@ -102,7 +96,7 @@ JOB_LEASE = timedelta(seconds=30)
 """How long a worker has exclusive use of a job. After a crash, another worker then resumes it."""
 
 JOB_BATCH_SIZE = 20
-"""The number of events per transaction, unless the job pauses between events."""
+"""The number of events per transaction."""
 
 
 SKIPPED_ERRORS = (
@@ -134,7 +128,9 @@ def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
         .with_for_update(skip_locked=True)
     )
     if job_id is not None:
-        session.execute(update(BulkJob).filter_by(job_id=job_id).values(due_at=now + JOB_LEASE))
+        session.execute(
+            update(BulkJob).where(BulkJob.job_id == job_id).values(due_at=now + JOB_LEASE)
+        )
     return job_id
 
 
@@ -152,7 +148,7 @@ class ScanProgress(NamedTuple):
     found: int
 
 
-Scan = Callable[[Session, Any, int], ScanProgress]
+Scan = Callable[[Session, BulkJob, int], ScanProgress]
 """A function that takes a job's row and a batch size, and continues from the row's `position`."""
 
 
@@ -169,7 +165,8 @@ def run_batch(
     Raises:
         BatchConflict: Another worker processed the same events, or the job was cancelled.
     """
-    job = session.execute(select(BulkJob.__table__).where(BulkJob.job_id == job_id)).first()
+    query = select(BulkJob).options(undefer(BulkJob.amended_payload))
+    job = next(iter(load_detached(session, query.where(BulkJob.job_id == job_id))), None)
     if job is None or job.state != JobState.RUNNING:
         return 0
     if job.action == BulkAction.ERASE:
@@ -184,9 +181,9 @@ def run_batch(
     is_canary = job.canary and not job.done
     items = session.execute(
         select(BulkJobItem.ordinal, BulkJobItem.event_id)
-        .filter_by(job_id=job_id)
+        .where(BulkJobItem.job_id == job_id)
         .order_by(BulkJobItem.ordinal)
-        .limit(1 if is_canary or job.stagger_ms else limit)
+        .limit(1 if is_canary else limit)
     ).all()
     if not items:
         ended = build_end_values(JobState.COMPLETED, database_now(session))
@@ -194,10 +191,6 @@ def run_batch(
         close_resolved_jobs(session, job.tenant_id)
         return 0
     first, last = items[0].ordinal, items[-1].ordinal
-    due_at = (job.resumed_at or job.created_at) + timedelta(milliseconds=job.stagger_ms * first)
-    if due_at > database_now(session):
-        _update_job(session, job_id, due_at=due_at)
-        return 0
     processed = _apply_to_all(
         session, job, _lock_eligible(session, job, [i.event_id for i in items])
     )
@@ -217,21 +210,21 @@ def run_batch(
     return len(items)
 
 
-def _cancel_for_removal(session: Session, job: Any, limit: int) -> ScanProgress:
+def _cancel_for_removal(session: Session, job: BulkJob, limit: int) -> ScanProgress:
     """Cancel the next events or A2A tasks of a removed agent. The position counts the batches."""
-    found = 0
+    found, agent_id = 0, not_null(job.agent_id)
     if job.position is None:
-        for query in cancel.select_unsettled(job.agent_id, database_now(session)):
+        for query in cancel.select_unsettled(agent_id, database_now(session)):
             found += count_rows(session, query)
     actor = job.actor_id or job.actor_kind
-    done = cancel.cancel_for_removal(session, job.agent_id, actor=actor, limit=limit)
+    done = cancel.cancel_for_removal(session, agent_id, actor=actor, limit=limit)
     end_tasks = context(session).on_removal
-    if done is None and end_tasks and end_tasks(session, job.tenant_id, job.agent_id, limit):
+    if done is None and end_tasks and end_tasks(session, job.tenant_id, agent_id, limit):
         done = 0  # The job continues, but it counts only events.
     return ScanProgress(None if done is None else str(int(job.position or 0) + 1), done or 0, found)
 
 
-def _run_scan(session: Session, job: Any, scan: Scan, limit: int) -> int:
+def _run_scan(session: Session, job: BulkJob, scan: Scan, limit: int) -> int:
     """Run one batch and save its position. A batch counts as full, because searching is work too."""
     position, done, found = scan(session, job, limit)
     done += job.done
@@ -254,7 +247,7 @@ class BatchConflict(RestanteError):
     """Another worker processed these events, or the job was cancelled. Nothing was changed."""
 
 
-def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
+def _lock_eligible(session: Session, job: BulkJob, event_ids: Sequence[bytes]) -> list[bytes]:
     """Lock the inboxes, and return the events that are still candidates for the job's action."""
     recipient_query = select(InboxEvent.recipient_id).where(InboxEvent.event_id.in_(event_ids))
     # Lock all inbox rows in ascending order before the first event. This also prevents a concurrent
@@ -270,7 +263,7 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
     return [event_id for event_id in event_ids if event_id in quarantined]
 
 
-def _apply_to_all(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
+def _apply_to_all(session: Session, job: BulkJob, event_ids: Sequence[bytes]) -> list[bytes]:
     """Apply the job's action, and return the ids of the events that were not skipped."""
     if job.action == BulkAction.CANCEL:
         actor = job.actor_id or job.actor_kind
@@ -283,10 +276,10 @@ def _apply_to_all(session: Session, job: Any, event_ids: Sequence[bytes]) -> lis
     return processed
 
 
-def _apply_action(session: Session, job: Any, event_id: bytes) -> None:
+def _apply_action(session: Session, job: BulkJob, event_id: bytes) -> None:
     by = Actor(ActorKind(job.actor_kind), job.actor_id)
     actor = by.label
-    match BulkAction(job.action):
+    match job.action:
         case BulkAction.REDRIVE:
             redrive.redrive(
                 session,

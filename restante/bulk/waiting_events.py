@@ -33,7 +33,7 @@ from restante.models.inbox import (
 from restante.models.sources import Source
 from restante.models.types import AnySelect
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
-from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
+from restante.quarantine.selection import MAX_JOB_EVENTS, BulkSelection
 from restante.storage.clock import database_now, format_timestamp
 
 _PUBLIC_ID = re.compile(r"[a-z]{3}_[0-9a-f]{32}")
@@ -98,7 +98,7 @@ def _is_known_producer(session: Session, tenant_id: bytes, address: str) -> bool
     return public_id == SERVER_PRODUCER["id"] or _PUBLIC_ID.fullmatch(public_id) is not None
 
 
-def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -> TriageSelection:
+def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -> BulkSelection:
     """Select up to MAX_JOB_EVENTS of the tenant's pending and scheduled events that match.
 
     Scheduled events come first, the earliest first. Pending events follow from the newest to the
@@ -117,7 +117,9 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
         .where(ScheduledEvent.due_at.is_not(None))
     )
 
-    def find(query: AnySelect, table: Any, project_id: Any, envelope: Any, limit: int) -> list[Any]:
+    def search(
+        query: AnySelect, table: Any, project_id: Any, envelope: Any, limit: int
+    ) -> list[Any]:
         conditions = _build_conditions(session, tenant_id, filters, project_id, envelope)
         if filters.event_ids:
             conditions.append(table.c.event_id.in_(filters.event_ids))
@@ -131,7 +133,7 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
     limit, found = MAX_JOB_EVENTS + 1, []
     if filters.status is not Status.PENDING:
         columns = ScheduledEvent
-        found = find(
+        found = search(
             scheduled, ScheduledEvent.__table__, columns.project_id, columns.envelope, limit
         )
         found.sort(key=itemgetter(0))
@@ -142,11 +144,11 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
                 InboxEvent, EventContent, indexes.is_event_of(EventContent.__table__)
             )
             query = query.prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            rest += find(query, InboxEvent.__table__, project_id, envelope, limit - len(found))
+            rest += search(query, InboxEvent.__table__, project_id, envelope, limit - len(found))
         found += sorted(rest, key=itemgetter(0), reverse=True)
     recipients = {event_id: recipient_id for _, event_id, recipient_id in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
-    return TriageSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
+    return BulkSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
 
 
 def _select_pending(now: datetime, *, by_id: bool) -> list[tuple[AnySelect, Any]]:
@@ -207,7 +209,7 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
         encode_id(prefix, row_id)
         for prefix, query in (
             *(
-                (kind.prefix, select(Client.principal_id).filter_by(kind=kind.value))
+                (kind.prefix, select(Client.principal_id).where(Client.kind == kind.value))
                 for kind in CLIENT_KINDS
             ),
             (Prefix.SOURCE, select(Source.source_id)),

@@ -6,38 +6,37 @@ functions run within the caller's transaction.
 
 from __future__ import annotations
 
-import json
 import random
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Any
 
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.members import AdminCaller
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditOutcome
 from restante.callbacks.callbacks import (
-    CALLBACKS,
     STATUS_TRANSITIONS,
-    Callback,
-    CallbackMode,
     CallbackTransition,
-    NetworkCause,
-    Status,
-    VerifiedEndpoint,
-    find_callback,
+    change_status,
+    get_callback,
     lock_callback,
     select_callbacks,
-    update_callback,
+    status_after,
 )
 from restante.callbacks.challenge import HOST_LIMIT_WINDOW, Challenge, ChallengeFailure
-from restante.callbacks.registration import RESET_COLUMNS, UNSCHEDULED_COLUMNS, prepare_suspension
+from restante.callbacks.registration import suspend
 from restante.errors import CallbackConflict, ValidationFailed
+from restante.models.callbacks import (
+    Callback,
+    CallbackMode,
+    CallbackStatus,
+    NetworkCause,
+    VerifiedEndpoint,
+)
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.lookups import lock_principal
@@ -83,71 +82,62 @@ def record_challenge(
         NotFound: The callback was removed in the meantime.
         CallbackConflict: A newer challenge has started.
     """
-    before = lock_callback(session, tenant_id, challenge.callback_id)
-    if before.challenge_id != challenge.id:
+    hook = lock_callback(session, tenant_id, challenge.callback_id)
+    if hook.challenge_id != challenge.id:
         raise CallbackConflict(
             "While this challenge was running, another request changed the webhook or started a "
             "new challenge. Fetch the webhook to see its current status."
         )
     now = database_now(session)
     reason = result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
-    row = (
-        _values_after_pass(before, result, now)
-        if reason is None
-        else _values_after_failure(session, before, reason, now, is_down=result.is_down)
-    )
-    cause = result.cause if before.is_approved else None
-    update_callback(session, before.id, challenge_ends_at=None, challenge_cause=cause, **row)
+    suspension = None
+    if reason is None:
+        _apply_pass(hook, result.endpoint, now)
+    else:
+        suspension = _apply_failure(hook, reason, now, is_down=result.is_down)
+    hook.challenge_reason, hook.challenge_ends_at = reason and reason.value, None
+    hook.challenge_cause = result.cause if hook.is_approved else None
+    session.flush()
     outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED
-    action, target = Action.CALLBACK_CHALLENGE, before.public_id
+    action, target = Action.CALLBACK_CHALLENGE, hook.public_id
     record(session, tenant_id, audit, action, target, reason=reason, outcome=outcome)
     if result.note is not None:
         # These details would let a tenant scan the network, so only the platform's log has them.
         record(session, None, audit, action, target, reason=result.note, outcome=outcome)
-    if "status_reason" in row:
-        record(
-            session, tenant_id, audit, Action.CALLBACK_SUSPEND, target, reason=row["status_reason"]
-        )
-    return lock_callback(session, tenant_id, challenge.callback_id)
+    if suspension is not None:
+        suspend(session, hook, suspension, now)
+        record(session, tenant_id, audit, Action.CALLBACK_SUSPEND, target, reason=suspension)
+    return hook
 
 
-def _values_after_pass(before: Callback, result: ChallengeResult, now: datetime) -> dict[str, Any]:
-    status, endpoint = before.status_after(CallbackTransition.CHALLENGE_PASSED), result.endpoint
-    row: dict[str, Any] = {
-        "status": status.value,
-        "challenge_reason": None,
-        "challenged_at": now,
-        "challenge_failures": 0,
-        "challenge_failing_since": None,
-    }
-    if status is Status.ACTIVE:
-        row["challenge_due_at"] = now + RECHALLENGE_INTERVAL
+def _apply_pass(hook: Callback, endpoint: VerifiedEndpoint | None, now: datetime) -> None:
+    hook.status = status_after(hook, CallbackTransition.CHALLENGE_PASSED)
+    hook.challenged_at = now
+    hook.challenge_failures, hook.challenge_failing_since = 0, None
+    if hook.status is CallbackStatus.ACTIVE:
+        hook.challenge_due_at = now + RECHALLENGE_INTERVAL
     if endpoint is not None:
-        row |= {
-            "challenge_address_class": endpoint.address.value,
-            "challenge_certificate_names": json.dumps(endpoint.certificate_names),
-            "challenge_certificate_expires_at": endpoint.certificate_expires_at,
-            "challenge_latency_ms": endpoint.latency_ms,
-        }
-    return row
+        hook.challenge_address_class = endpoint.address
+        hook.challenge_certificate_names = endpoint.certificate_names
+        hook.challenge_certificate_expires_at = endpoint.certificate_expires_at
+        hook.challenge_latency_ms = endpoint.latency_ms
 
 
-def _values_after_failure(
-    session: Session, before: Callback, reason: ChallengeFailure, now: datetime, *, is_down: bool
-) -> dict[str, Any]:
-    status = before.status_after(CallbackTransition.CHALLENGE_FAILED)
-    since = before.challenge_failing_since
-    is_first = since is None or since <= now - CHALLENGE_FAILURE_WINDOW
-    failures = 1 if is_first else before.challenge_failures + 1
-    row: dict[str, Any] = {"status": status.value, "challenge_reason": reason.value}
+def _apply_failure(
+    hook: Callback, reason: ChallengeFailure, now: datetime, *, is_down: bool
+) -> str | None:
+    """Count a failed challenge. If the callback must be suspended, return why."""
+    hook.status = status_after(hook, CallbackTransition.CHALLENGE_FAILED)
     if is_wrong := not is_down and reason is not ChallengeFailure.UNREACHABLE:
-        row.update(challenge_failures=failures, challenge_failing_since=now if is_first else since)
-    if status is Status.ACTIVE and is_wrong and failures >= MAX_CHALLENGE_FAILURES:
-        explanation = f"{failures} challenges failed within an hour (last failure: {reason})"
-        row |= prepare_suspension(session, before, explanation, now)
-    elif status is Status.ACTIVE:
-        row["challenge_due_at"] = now + CHALLENGE_RETRY_DELAY * random.uniform(0.8, 1.2)  # noqa: S311 - Jitter needs no secure randomness.
-    return row
+        since = hook.challenge_failing_since
+        if since is None or since <= now - CHALLENGE_FAILURE_WINDOW:
+            hook.challenge_failures, hook.challenge_failing_since = 0, now
+        hook.challenge_failures += 1
+    if hook.status is CallbackStatus.ACTIVE:
+        if is_wrong and (failures := hook.challenge_failures) >= MAX_CHALLENGE_FAILURES:
+            return f"{failures} challenges failed within an hour (last failure: {reason})"
+        hook.challenge_due_at = now + CHALLENGE_RETRY_DELAY * random.uniform(0.8, 1.2)  # noqa: S311 - Jitter needs no secure randomness.
+    return None
 
 
 MAX_REASON_LENGTH = 500
@@ -177,9 +167,9 @@ def check_decision(
     """
     stops = transition in (CallbackTransition.SUSPEND, CallbackTransition.REJECT)
     admin.require(Permission.CALLBACKS_SUSPEND if stops else Permission.CALLBACKS_WRITE)
-    hook = find_callback(session, admin.tenant_id, public_id)
+    hook = get_callback(session, admin.tenant_id, public_id)
     results = {status for (_, each), status in STATUS_TRANSITIONS.items() if each is transition}
-    return hook, hook.status not in results and bool(hook.status_after(transition))
+    return hook, hook.status not in results and bool(status_after(hook, transition))
 
 
 def apply_decision(
@@ -211,33 +201,28 @@ def apply_decision(
     if becomes_active:
         lock_principal(session, hook.agent_id)  # Activate one of its callbacks at a time.
     hook = lock_callback(session, admin.tenant_id, hook.id)
-    status = hook.status_after(transition)
+    status_after(hook, transition)
     if becomes_active and hook.url != url:
         raise CallbackConflict(
             "The webhook's URL changed during this request. Review the new URL, then retry."
         )
     now = database_now(session)
-    row: dict[str, Any] = {"status": status.value, "status_reason": reason, "changed_at": now}
     if becomes_active:
         _check_no_overlap(session, hook)
-        row |= {
-            "due_at": now,
-            "challenge_due_at": _next_challenge_time(hook, transition, now),
-            "challenge_failures": 0,
-            "challenge_failing_since": None,
-            **RESET_COLUMNS,
-        }
-    elif transition is CallbackTransition.SUSPEND:
-        row |= prepare_suspension(session, hook, reason, now)
-    else:
-        row |= {"suspended_at": None, **UNSCHEDULED_COLUMNS}
+        hook.due_at, hook.challenge_due_at = now, _next_challenge_time(hook, transition, now)
+        hook.challenge_failures, hook.challenge_failing_since = 0, None
+        hook.reset_health()
     if transition is CallbackTransition.APPROVE:
-        row["approved_at"] = now
-    update_callback(
-        session, hook.id, lease_generation=models.callbacks.Callback.lease_generation + 1, **row
-    )
+        hook.approved_at = now
+    hook.lease_generation += 1
+    if transition is CallbackTransition.SUSPEND:
+        suspend(session, hook, reason, now)
+    else:
+        change_status(hook, transition, now)
+        hook.status_reason, hook.suspended_at = reason, None
+        session.flush()
     admin.record(session, ACTIONS[transition], hook.public_id, reason=reason.strip())
-    return lock_callback(session, admin.tenant_id, hook.id)
+    return hook
 
 
 def _next_challenge_time(hook: Callback, transition: CallbackTransition, now: datetime) -> datetime:
@@ -260,12 +245,12 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
     if hook.mode is not CallbackMode.DELIVER:
         return
     others = select_callbacks().where(
-        models.callbacks.Callback.agent_id == hook.agent_id,
-        models.callbacks.Callback.status == Status.ACTIVE.value,
-        models.callbacks.Callback.mode == CallbackMode.DELIVER.value,
-        models.callbacks.Callback.callback_id != hook.id,
+        Callback.agent_id == hook.agent_id,
+        Callback.status == CallbackStatus.ACTIVE,
+        Callback.mode == CallbackMode.DELIVER,
+        Callback.callback_id != hook.id,
     )
-    for other in CALLBACKS.all(session, others):
+    for other in session.scalars(others).all():
         if (
             other.projects is None
             or hook.projects is None

@@ -10,41 +10,41 @@ network. `restante.callbacks.diagnostics` has the details that a tenant admin ma
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 import orjson
-from sqlalchemy import Row, false, insert, select, update
+from sqlalchemy import false, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action
 from restante.callbacks import callbacks
-from restante.callbacks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
-from restante.callbacks.delivery import (
-    Delivery,
-    DeliveryOutcome,
-    DeliveryResult,
-    compute_backoff,
-)
+from restante.callbacks.circuit_breaker import CIRCUIT_TRANSITIONS, CircuitEvent
+from restante.callbacks.delivery import Delivery, DeliveryResult, compute_backoff
 from restante.callbacks.excerpts import store_excerpt
-from restante.callbacks.registration import prepare_suspension
+from restante.callbacks.registration import suspend
 from restante.callbacks.scheduler import IDLE_DELAY, CallbackLease
 from restante.errors import NotFound, StaleClaim
-from restante.ids import Prefix, new_id
+from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.failures import Failure
 from restante.inbox.failures import FailureOutcome as EventOutcome
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
 from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
-from restante.models.callbacks import Callback, CallbackAttempt
+from restante.models.callbacks import (
+    Callback,
+    CallbackAttempt,
+    CallbackStatus,
+    DeliveryOutcome,
+    NetworkCause,
+)
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.pagination import Page, fetch_page
 
 RELEASE_DELAY = timedelta(seconds=1)
@@ -52,16 +52,6 @@ RELEASE_DELAY = timedelta(seconds=1)
 
 _STORED_HEADERS = frozenset({"Content-Type", "Signature-Input", "webhook-id", "webhook-timestamp"})
 """The other headers are signatures, or derive from content that can be redacted or erased."""
-
-
-class CallbackHealthRow(Protocol):
-    """The failure count, circuit and lease of a locked callback."""
-
-    circuit: str
-    failures: int
-    failing_since: datetime | None
-    rejections: int
-    lease_generation: int
 
 
 def record_attempt(
@@ -81,42 +71,38 @@ def record_attempt(
         final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
     is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
-    query = select(Callback.__table__).filter_by(callback_id=lease.callback.id)
-    row = session.execute(query.with_for_update()).one()
-    now = database_now(session)
-    is_lease_current = (
-        row.lease_generation == lease.generation and row.status == callbacks.Status.ACTIVE.value
-    )
-    values = _apply_result_to_callback(session, row, lease, result, now) if is_lease_current else {}
+    query = select(Callback).where(Callback.callback_id == lease.callback.id)
+    hook = session.scalars(query.with_for_update()).one()
+    now, continues, next_at = database_now(session), False, None
+    if hook.lease_generation == lease.generation and hook.status is CallbackStatus.ACTIVE:
+        continues = _apply_result(session, hook, result, now)
+        next_at = None if continues else hook.due_at
+    if continues and delivery.event_id is None:
+        hook.notified_cursor = delivery.cursor
+    if continues and final_concurrency is not None:
+        continues = False
+        hook.due_at, hook.concurrency = now + IDLE_DELAY, final_concurrency
+    session.flush()
     attempt_id, event_id = new_id(), delivery.event_id
     insert_attempt(
         session,
         attempt_id,
-        row.callback_id,
+        hook.id,
         result,
         event_id=event_id,
         at=now,
         attempt=delivery.attempt,
-        next_at=values.get("due_at"),
+        next_at=next_at,
     )
     # An event that was erased during the request must not come back in the response.
     if not result.outcome.is_success and (
         event_id is None or (is_settled and not is_erased(session, event_id))
     ):
-        store_excerpt(session, attempt_id, row.callback_id, result.response_body, event_id=event_id)
+        store_excerpt(session, attempt_id, hook.id, result.response_body, event_id=event_id)
     source = None
     if delivery.project_id and not result.outcome.is_success:
         source = MetricSource(delivery.agent.id, delivery.project_id, now)
     record_metric(session, EngineMetric.CALLBACK_TRIED, result.outcome.value, source=source)
-    if not is_lease_current:
-        return False
-    continues = "due_at" not in values
-    if continues and delivery.event_id is None:
-        values["notified_cursor"] = delivery.cursor
-    if continues and final_concurrency is not None:
-        continues = False
-        values |= {"due_at": now + IDLE_DELAY, "concurrency": final_concurrency}
-    callbacks.update_callback(session, lease.callback.id, **values)
     return continues
 
 
@@ -152,10 +138,10 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     now = database_now(session)
     session.execute(
         update(Callback)
-        .filter_by(
-            callback_id=lease.callback.id,
-            lease_generation=lease.generation,
-            status=callbacks.Status.ACTIVE.value,
+        .where(
+            Callback.callback_id == lease.callback.id,
+            Callback.lease_generation == lease.generation,
+            Callback.status == CallbackStatus.ACTIVE,
         )
         .values(due_at=now + IDLE_DELAY if idle else now, concurrency=concurrency)
     )
@@ -199,44 +185,36 @@ def _build_release(delivery: Delivery) -> Settlement | None:
     return Release(delivery.event_id, delivery.generation, delay_seconds=delay)
 
 
-def _apply_result_to_callback(
-    session: Session,
-    row: CallbackHealthRow,
-    lease: CallbackLease,
-    result: DeliveryResult,
-    now: datetime,
-) -> dict[str, Any]:
-    """Return the callback's new column values. They include `due_at` if the lease ends."""
-    duration = {"last_duration_ms": round(result.seconds * 1000)}
-    circuit = Circuit(row.circuit)
+def _apply_result(session: Session, hook: Callback, result: DeliveryResult, now: datetime) -> bool:
+    """Update a locked callback's health, and return whether its lease continues."""
+    hook.last_duration_ms = round(result.seconds * 1000)
     if result.outcome is DeliveryOutcome.GONE:
-        hook, reason = lease.callback, "the endpoint returned 410 Gone"
+        reason = "the endpoint returned 410 Gone"
+        suspend(session, hook, reason, now)
         record(
             session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason
         )
-        return duration | prepare_suspension(session, hook, reason, now)
+        return False
     if result.outcome in (DeliveryOutcome.FAILED, DeliveryOutcome.BLOCKED):
+        hook.failures += 1
+        hook.failing_since = hook.failing_since or now
+        hook.circuit, hook.concurrency = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.FAILED], 1
         # Wait until the released event is claimable again, so that it is sent first.
-        delay = max(compute_backoff(row.failures + 1, result.retry_after), RELEASE_DELAY)
-        return {
-            "failures": row.failures + 1,
-            "failing_since": row.failing_since or now,
-            "circuit": CIRCUIT_TRANSITIONS[circuit, CircuitEvent.FAILED].value,
-            "concurrency": 1,
-            "due_at": now + delay,
-            "lease_generation": row.lease_generation + 1,
-            **duration,
-        }
-    values: dict[str, Any] = {"failures": 0, "failing_since": None, **duration}
-    values["circuit"] = CIRCUIT_TRANSITIONS[circuit, CircuitEvent.ANSWERED].value
+        hook.due_at = now + max(compute_backoff(hook.failures, result.retry_after), RELEASE_DELAY)
+        hook.lease_generation += 1
+        return False
+    hook.failures, hook.failing_since = 0, None
+    hook.circuit = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.ANSWERED]
     if result.outcome is DeliveryOutcome.REFUSED:
-        return values | {"rejections": row.rejections + 1}
-    return values | {"rejections": 0, "delivered_at": now}
+        hook.rejections += 1
+    else:
+        hook.rejections, hook.delivered_at = 0, now
+    return True
 
 
 @dataclass(frozen=True, slots=True)
 class DeliveryAttempt:
-    """A recorded delivery attempt.
+    """The part of a `CallbackAttempt` that one reader may see.
 
     Attributes:
         event_id: The delivered event, or None for a notification.
@@ -255,20 +233,12 @@ class DeliveryAttempt:
     attempt: int
     next_at: datetime | None
     is_test: bool
-    cause: callbacks.NetworkCause | None
+    cause: NetworkCause | None
 
     @property
     def succeeded(self) -> bool:
         """Return whether the receiver responded with 2xx."""
         return self.outcome.is_success
-
-
-ATTEMPTS = RowLoader(
-    DeliveryAttempt,
-    CallbackAttempt.__table__,
-    attempt_id=as_public_id(CallbackAttempt.attempt_id, Prefix.ATTEMPT),
-    event_id=as_public_id(CallbackAttempt.event_id, Prefix.EVENT),
-)
 
 
 def list_attempts(
@@ -285,7 +255,7 @@ def list_attempts(
     Raises NotFound or PageTokenInvalid.
     """
     admin.require(Permission.CALLBACKS_READ)
-    hook = callbacks.find_callback(session, admin.tenant_id, public_id)
+    hook = callbacks.get_callback(session, admin.tenant_id, public_id)
     page = _load_page(session, hook, limit=limit, token=token, with_tests=with_tests)
     return page.map(partial(disclose_attempt, with_cause=may_diagnose(admin, hook)))
 
@@ -294,36 +264,42 @@ def list_own_attempts(
     session: Session, agent: Principal, public_id: str, *, limit: int, token: str | None = None
 ) -> Page[DeliveryAttempt]:
     """Return a page like `list_attempts`, for one of the agent's own callbacks."""
-    hook = callbacks.find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+    hook = callbacks.get_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
     page = _load_page(session, hook, limit=limit, token=token, with_tests=False)
     return page.map(partial(disclose_attempt, with_cause=False))
 
 
 def _load_page(
-    session: Session, hook: callbacks.Callback, *, limit: int, token: str | None, with_tests: bool
-) -> Page[Row[Any]]:
+    session: Session, hook: Callback, *, limit: int, token: str | None, with_tests: bool
+) -> Page[CallbackAttempt]:
     list_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
-    query = ATTEMPTS.select().where(CallbackAttempt.callback_id == hook.id)
+    query = select(CallbackAttempt).where(CallbackAttempt.callback_id == hook.id)
     if not with_tests:
         query = query.where(CallbackAttempt.is_test == false())
     attempt_id = CallbackAttempt.attempt_id
     return fetch_page(
         session, query, list_key, by=attempt_id, limit=limit, token=token, descending=True
-    )
+    ).map(lambda row: row[0])
 
 
-def may_diagnose(admin: AdminCaller, hook: callbacks.Callback) -> bool:
+def may_diagnose(admin: AdminCaller, hook: Callback) -> bool:
     """Return whether the caller may see a callback's network errors and response excerpts."""
     is_admin = admin.role is not None and role_allows(admin.role, Permission.CALLBACKS_DEBUG)
     return is_admin and hook.is_approved
 
 
-def disclose_attempt(row: Row[Any], *, with_cause: bool) -> DeliveryAttempt:
+def disclose_attempt(attempt: CallbackAttempt, *, with_cause: bool) -> DeliveryAttempt:
     """Return what a reader may see of an attempt. Without `with_cause`, network failures look alike."""
-    attempt = ATTEMPTS.build(row)
-    if attempt.outcome is DeliveryOutcome.BLOCKED:
-        attempt = replace(attempt, outcome=DeliveryOutcome.FAILED)
-    if with_cause:
-        return attempt
-    duration_ms = None if attempt.status is None else attempt.duration_ms
-    return replace(attempt, cause=None, duration_ms=duration_ms)
+    is_blocked = attempt.outcome is DeliveryOutcome.BLOCKED
+    return DeliveryAttempt(
+        attempt_id=attempt.public_id,
+        at=attempt.at,
+        event_id=encode_id(Prefix.EVENT, attempt.event_id) if attempt.event_id else None,
+        outcome=DeliveryOutcome.FAILED if is_blocked else attempt.outcome,
+        status=attempt.status,
+        duration_ms=attempt.duration_ms if with_cause or attempt.status is not None else None,
+        attempt=attempt.attempt,
+        next_at=attempt.next_at,
+        is_test=attempt.is_test,
+        cause=attempt.cause if with_cause else None,
+    )

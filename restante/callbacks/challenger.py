@@ -18,29 +18,28 @@ from sqlalchemy.orm import Session
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import AuditContext
 from restante.callbacks import approval, registration
-from restante.callbacks.callbacks import (
-    AddressClass,
-    Callback,
-    CallbackTransition,
-    NetworkCause,
-    Status,
-    VerifiedEndpoint,
-    find_callback,
-    lock_callback,
-)
+from restante.callbacks.callbacks import CallbackTransition, get_callback, lock_callback
 from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
     Challenge,
     ChallengeFailure,
     check_response,
 )
-from restante.callbacks.delivery import DeliveryOutcome, classify_status
+from restante.callbacks.delivery import classify_status
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.errors import ChallengeFailed, IdempotencyInFlight
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
+from restante.models.callbacks import (
+    AddressClass,
+    Callback,
+    CallbackStatus,
+    DeliveryOutcome,
+    NetworkCause,
+    VerifiedEndpoint,
+)
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.semaphore import FairSemaphore, Owner
@@ -147,7 +146,7 @@ class Challenger:
 
         def begin(session: Session) -> Challenge:
             admin.require(Permission.CALLBACKS_WRITE)
-            hook = find_callback(session, admin.tenant_id, public_id)
+            hook = get_callback(session, admin.tenant_id, public_id)
             return registration.restart_challenge(
                 session, admin.tenant_id, hook.id, self.secrets, agent_id=None
             )
@@ -170,7 +169,7 @@ class Challenger:
         """
 
         def begin(session: Session) -> Challenge | Callback:
-            hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+            hook = get_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
             pending = registration.change(
                 session, agent, hook.id, self.secrets, build_config(hook), audit=audit
             )
@@ -210,7 +209,7 @@ class Challenger:
             return approval.ChallengeResult(
                 ChallengeFailure.UNREACHABLE,
                 note=describe_egress_error(error),
-                cause=NetworkCause.from_error(error),
+                cause=classify_egress_error(error),
             )
         reason = check_response(challenge, response)
         endpoint = (
@@ -265,6 +264,15 @@ class Challenger:
         self.sleep(max(0.0, started + UNREACHABLE_SECONDS - self.clock()))
 
 
+def classify_egress_error(error: EgressRefused | CallFailed) -> NetworkCause:
+    """Return the cause of an egress error."""
+    return (
+        NetworkCause.BLOCKED
+        if isinstance(error, EgressRefused)
+        else NetworkCause(error.cause.value)
+    )
+
+
 def describe_egress_error(error: EgressRefused | CallFailed) -> str:
     """Describe an egress error for the server's administrator. Tenants must not see it."""
     if isinstance(error, EgressRefused):
@@ -292,7 +300,7 @@ def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> Ver
 def _replay_registration(session: Session, agent: Principal, stored_id: str) -> Callback:
     """Return the callback that an earlier request with the same idempotency key created."""
     hook = lock_callback(session, agent.tenant_id, bytes.fromhex(stored_id), agent_id=agent.id)
-    if hook.status is not Status.CHALLENGE_FAILED:
+    if hook.status is not CallbackStatus.CHALLENGE_FAILED:
         return hook
     ends_at = hook.challenge_ends_at
     if ends_at is not None and database_now(session) < ends_at:

@@ -10,13 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import StrEnum
 
-
-class Circuit(StrEnum):
-    """The state of a callback's circuit breaker."""
-
-    CLOSED = "closed"  # Deliveries are sent normally.
-    OPEN = "open"  # A delivery failed. Nothing is sent until the backoff ends.
-    HALF_OPEN = "half_open"  # One delivery probes the receiver.
+from restante.models.callbacks import Circuit
 
 
 class CircuitEvent(StrEnum):

@@ -14,7 +14,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
-from enum import StrEnum
 from typing import Any
 
 import orjson
@@ -22,7 +21,6 @@ from sqlalchemy import func
 from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
-from restante.callbacks.callbacks import CallbackMode, NetworkCause
 from restante.callbacks.scheduler import (
     CallbackLease,
     DeliveryPermissions,
@@ -37,6 +35,7 @@ from restante.inbox import indexes
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
+from restante.models.callbacks import CallbackMode, DeliveryOutcome, NetworkCause
 from restante.models.inbox import LeaseEntry
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
@@ -46,22 +45,6 @@ MAX_BACKOFF = timedelta(minutes=14)
 BASE_BACKOFF = timedelta(seconds=2)
 _EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
 _SECONDS = re.compile(r"[0-9]+")
-
-
-class DeliveryOutcome(StrEnum):
-    """The outcome of a delivery."""
-
-    DELIVERED = "delivered"  # 2xx
-    ACCEPTED = "accepted"  # 202: the receiver settles the event later
-    GONE = "gone"  # 410: the callback is suspended
-    REFUSED = "refused"  # 400, 409, 413, 422: counts as a failed attempt of the event
-    FAILED = "failed"  # any other status, or no response: counts against the callback alone
-    BLOCKED = "blocked"  # the URL is not allowed any more
-
-    @property
-    def is_success(self) -> bool:
-        """Return whether the receiver responded with 2xx."""
-        return self in (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
 
 
 def classify_status(status: int, *, carried_event: bool = True) -> DeliveryOutcome:

@@ -11,18 +11,18 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, undefer
 
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
-from restante.callbacks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
-from restante.callbacks.callbacks import Callback, find_callback
+from restante.callbacks.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
+from restante.callbacks.callbacks import get_callback
 from restante.ids import Prefix, encode_id, parse_id
-from restante.models.callbacks import CallbackAttempt, CallbackResponse
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackResponse
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.loading import fetch_one
+from restante.storage.loading import get_or_raise
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +60,9 @@ def read_attempt(
         admin.require(Permission.CALLBACKS_DEBUG)
         admin.require(Permission.PAYLOADS_UNREDACTED)  # Redaction rules cannot match free text.
     raw_id = parse_id(Prefix.ATTEMPT, attempt_id)
-    query = ATTEMPTS.select(CallbackAttempt.callback_id, CallbackAttempt.request_headers)
-    row = fetch_one(session, query.where(CallbackAttempt.attempt_id == raw_id))
-    hook = find_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
+    query = select(CallbackAttempt).options(undefer(CallbackAttempt.request_headers))
+    row = get_or_raise(session, query.where(CallbackAttempt.attempt_id == raw_id))
+    hook = get_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
     is_allowed = may_diagnose(admin, hook)
     attempt = disclose_attempt(row, with_cause=is_allowed)
     stored = session.scalar(_select_excerpt(session, raw_id)) if is_allowed else None

@@ -15,14 +15,14 @@ from sqlalchemy import bindparam, select, true
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
-from restante.callbacks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
-from restante.callbacks.callbacks import Callback, NetworkCause, Status, list_for_review
+from restante.callbacks.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
+from restante.callbacks.callbacks import list_for_review
 from restante.callbacks.scheduler import load_delivery_permissions
 from restante.ids import Prefix, decode_id
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import State
 from restante.models.accounts import Client
-from restante.models.callbacks import CallbackAttempt
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackStatus, NetworkCause
 from restante.models.inbox import InboxEvent
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
@@ -83,7 +83,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
         return []
     now, agent_ids = database_now(session), {hook.agent_id for hook in hooks}
     permissions = load_delivery_permissions(session, agent_ids)
-    paused = _find_paused(session, agent_ids)
+    paused = _load_paused(session, agent_ids)
     found = []
     for hook in hooks:
         is_allowed, granted = may_diagnose(admin, hook), permissions.get(hook.agent_id)
@@ -135,13 +135,13 @@ def list_unhealthy(session: Session, admin: AdminCaller, *, limit: int = 20) -> 
 
     return UnhealthyCallbacks(
         load(list_for_review(session, admin, limit=limit, failing=True)),
-        load(list_for_review(session, admin, limit=limit, status=Status.CHALLENGE_FAILED)),
+        load(list_for_review(session, admin, limit=limit, status=CallbackStatus.CHALLENGE_FAILED)),
         limit,
     )
 
 
 _LATEST_ATTEMPTS = (
-    ATTEMPTS.select()
+    select(CallbackAttempt)
     .with_hint(
         CallbackAttempt,
         "FORCE INDEX (ix_restante_callback_attempt_callback_id_attempt_id)",
@@ -159,7 +159,7 @@ def load_recent_attempts(
     """Return up to `WINDOW` attempts since the callback was approved, newest first."""
     if hook.approved_at is None:
         return []
-    rows = session.execute(_LATEST_ATTEMPTS, {"callback": hook.id})
+    rows = session.scalars(_LATEST_ATTEMPTS, {"callback": hook.id})
     return [
         disclose_attempt(row, with_cause=with_cause) for row in rows if row.at >= hook.approved_at
     ]
@@ -181,12 +181,12 @@ def _classify(
     hook: Callback, recent: Sequence[DeliveryAttempt], obstacle: Condition | None, now: datetime
 ) -> Condition:
     """Return a callback's condition. `obstacle` is a reason why its agent can receive nothing."""
-    if hook.status is Status.CHALLENGE_FAILED:
+    if hook.status is CallbackStatus.CHALLENGE_FAILED:
         if obstacle is Condition.AGENT_INACTIVE:
             return obstacle
         is_running = hook.challenge_ends_at is not None and hook.challenge_ends_at > now
         return Condition.VERIFYING if is_running else Condition.CHALLENGE_FAILED
-    if hook.status is not Status.ACTIVE:
+    if hook.status is not CallbackStatus.ACTIVE:
         return Condition(hook.status.value)
     if obstacle is not None:
         return obstacle
@@ -200,7 +200,7 @@ def _classify(
     return Condition.HEALTHY if has_delivered else Condition.NEVER_DELIVERED
 
 
-def _find_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
+def _load_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
     query = select(Client.principal_id).where(
         Client.principal_id.in_(sorted(agent_ids)), Client.paused == true()
     )

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 import orjson
-from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
@@ -19,7 +18,6 @@ from restante.audit.entries import Action
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import callbacks
 from restante.callbacks.attempts import insert_attempt
-from restante.callbacks.circuit_breaker import Circuit
 from restante.callbacks.excerpts import store_excerpt
 from restante.callbacks.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.callbacks.secrets import CallbackSecrets
@@ -29,7 +27,7 @@ from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
 from restante.ids import Prefix, PublicIdProperty, encode_id, new_id, parse_id
 from restante.inbox.timers import end_retry_delays
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackStatus, Circuit
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.transaction import Database
@@ -43,7 +41,7 @@ REFILL_INTERVAL = timedelta(seconds=30)
 class PreparedTest:
     """A test delivery that has been counted and audited, but not sent."""
 
-    callback: callbacks.Callback
+    callback: Callback
     attempt_id: bytes
     signer: WebhookKeys = field(repr=False)
     now: datetime
@@ -102,7 +100,7 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
     hook = test.callback
 
     def check_approval(session: Session) -> None:
-        current = callbacks.find_callback(session, hook.tenant_id, hook.public_id)
+        current = callbacks.get_callback(session, hook.tenant_id, hook.public_id)
         if not current.is_approved or current.url != hook.url:
             raise CallbackConflict("The webhook changed before the test delivery was sent.")
 
@@ -132,12 +130,12 @@ def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
         RateLimited: The callback has had too many tests and retries.
     """
     admin.require(Permission.CALLBACKS_DEBUG)
-    hook = callbacks.find_callback(session, admin.tenant_id, public_id)
+    hook = callbacks.get_callback(session, admin.tenant_id, public_id)
     # Events are locked before the callback.
     failures = latest_failures(load_recent_attempts(session, hook))
     requeued = end_retry_delays(session, event_ids_of(failures))
     hook, now = callbacks.lock_callback(session, admin.tenant_id, hook.id), database_now(session)
-    if hook.status is not callbacks.Status.ACTIVE:
+    if hook.status is not CallbackStatus.ACTIVE:
         raise CallbackConflict("Only an active webhook can be retried.")
     # No relay holds a lease while the circuit is open. Otherwise, `due_at` can be a lease's expiry.
     is_waiting = hook.circuit is Circuit.OPEN and (hook.next_try_at or now) > now
@@ -145,19 +143,20 @@ def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
         return False
     _count_use(session, hook, now)
     if is_waiting:
-        callbacks.update_callback(session, hook.id, due_at=now)
+        hook.due_at = now
+        session.flush()
     admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
     return True
 
 
-def _count_use(session: Session, hook: callbacks.Callback, now: datetime) -> None:
+def _count_use(session: Session, hook: Callback, now: datetime) -> None:
     """Count a test or a retry against a locked callback's rate limit, or raise RateLimited."""
-    query = select(Callback.manual_limit_resets_at).filter_by(callback_id=hook.id)
-    resets_at: datetime = max(session.scalar(query) or now, now) + REFILL_INTERVAL
+    resets_at = max(hook.manual_limit_resets_at or now, now) + REFILL_INTERVAL
     excess = resets_at - now - BURST * REFILL_INTERVAL
     if excess > timedelta(0):
         raise RateLimited(
             "This webhook has had too many test deliveries and retries.",
             retry_after_seconds=math.ceil(excess.total_seconds()),
         )
-    callbacks.update_callback(session, hook.id, manual_limit_resets_at=resets_at)
+    hook.manual_limit_resets_at = resets_at
+    session.flush()

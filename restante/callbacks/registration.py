@@ -8,29 +8,32 @@ A suspension drops no events: undelivered events stay in the inbox for the agent
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.callbacks import callbacks
+from restante.callbacks.callbacks import status_after
 from restante.callbacks.challenge import Challenge, count_challenge, new_challenge
-from restante.callbacks.circuit_breaker import Circuit
 from restante.callbacks.scheduler import load_delivery_permissions
 from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_secrets
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused
-from restante.ids import Prefix, encode_id, new_id
+from restante.ids import new_id
 from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
-from restante.models.callbacks import Callback, CallbackAttempt
+from restante.models.callbacks import (
+    Callback,
+    CallbackAttempt,
+    CallbackMode,
+    CallbackStatus,
+)
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
@@ -42,17 +45,6 @@ from restante.storage.tenant_status import not_suspended
 MAX_CALLBACKS = 20
 MAX_IN_FLIGHT = 1_000
 DEFAULT_IN_FLIGHT = 10
-UNSCHEDULED_COLUMNS: dict[str, Any] = {"due_at": None, "challenge_due_at": None}
-RESET_COLUMNS: dict[str, Any] = {
-    "failures": 0,
-    "failing_since": None,
-    "rejections": 0,
-    "circuit": Circuit.CLOSED.value,
-    "concurrency": 1,
-    "last_duration_ms": None,
-    "suspended_at": None,
-}
-"""Column values that clear a callback's failures and restart it at one delivery at a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +52,7 @@ class CallbackConfig:
     """A callback's requested configuration. `projects=None` means all with a `callback` grant."""
 
     target: Target
-    mode: callbacks.CallbackMode
+    mode: CallbackMode
     projects: tuple[str, ...] | None
     max_in_flight: int
 
@@ -93,29 +85,27 @@ def register(
     lock_principal(session, agent.id)
     not_removed = (
         Callback.agent_id == agent.id,
-        Callback.status != callbacks.Status.REMOVED.value,
+        Callback.status != CallbackStatus.REMOVED,
     )
     if count_rows(session, select(Callback.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
         raise CallbackConflict(
             f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
         )
-    now, callback_id = database_now(session), new_id()
-    session.execute(
-        insert(Callback).values(
-            callback_id=callback_id,
-            tenant_id=agent.tenant_id,
-            agent_id=agent.id,
-            status=callbacks.Status.CHALLENGE_FAILED.value,
-            created_at=now,
-            changed_at=now,
-            **_config_columns(config),
-        )
+    now = database_now(session)
+    hook = Callback(
+        callback_id=new_id(),
+        tenant_id=agent.tenant_id,
+        agent_id=agent.id,
+        status=CallbackStatus.CHALLENGE_FAILED,
+        created_at=now,
     )
-    secrets.add(session, callback_id, secret, now=now)
+    _configure(hook, config, now)
+    session.add(hook)
+    session.flush()
+    secrets.add(session, hook.id, secret, now=now)
     reason = _describe_config(config)
-    target = encode_id(Prefix.CALLBACK, callback_id)
-    record(session, agent.tenant_id, audit, Action.CALLBACK_REGISTER, target, reason=reason)
-    return _start_challenge(session, callback_id, config.target.url, config.target.host, secret)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_REGISTER, hook.public_id, reason=reason)
+    return _start_challenge(session, hook, secret)
 
 
 def restart_challenge(
@@ -128,9 +118,9 @@ def restart_challenge(
 ) -> Challenge:
     """Start a new challenge for a callback. Raises NotFound, CallbackConflict or RateLimited."""
     hook = callbacks.lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
-    hook.status_after(callbacks.CallbackTransition.CHALLENGE_PASSED)
+    status_after(hook, callbacks.CallbackTransition.CHALLENGE_PASSED)
     newest = secrets.load_live(session, callback_id, database_now(session))[0]
-    return _start_challenge(session, callback_id, hook.url, parse_url(hook.url).host, newest)
+    return _start_challenge(session, hook, newest)
 
 
 def change(
@@ -148,26 +138,24 @@ def change(
     RateLimited.
     """
     hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
-    row, requested = _config_columns(config), (config.target.url, config.mode, config.projects)
+    requested = (config.target.url, config.mode, config.projects)
     needs_challenge = (hook.url, hook.mode, hook.projects) != requested
     if not needs_challenge and hook.max_in_flight == config.max_in_flight:
         return None
     now = database_now(session)
     if needs_challenge:
-        row |= {
-            "status": hook.status_after(callbacks.CallbackTransition.CHANGE).value,
-            "status_reason": None,
-            **UNSCHEDULED_COLUMNS,
-        }
-        row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
-        row |= {**RESET_COLUMNS, "notified_cursor": None, "challenge_cause": None}
-    callbacks.update_callback(session, callback_id, changed_at=now, **row)
+        callbacks.change_status(hook, callbacks.CallbackTransition.CHANGE, now)
+        hook.status_reason = hook.approved_at = hook.notified_cursor = None
+        hook.challenged_at = hook.challenge_address_class = hook.challenge_cause = None
+        hook.reset_health()
+    _configure(hook, config, now)
+    session.flush()
     reason = _describe_config(config)
     record(session, agent.tenant_id, audit, Action.CALLBACK_UPDATE, hook.public_id, reason=reason)
     if not needs_challenge:
         return None
     newest = secrets.load_live(session, callback_id, now)[0]
-    return _start_challenge(session, callback_id, config.target.url, config.target.host, newest)
+    return _start_challenge(session, hook, newest)
 
 
 def change_secret(
@@ -192,16 +180,10 @@ def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: Aud
     """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
     hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     now = database_now(session)
-    callbacks.update_callback(
-        session,
-        callback_id,
-        status=hook.status_after(callbacks.CallbackTransition.REMOVE).value,
-        changed_at=now,
-        removed_at=now,
-        challenge_id=None,
-        lease_generation=Callback.lease_generation + 1,
-        **UNSCHEDULED_COLUMNS,
-    )
+    callbacks.change_status(hook, callbacks.CallbackTransition.REMOVE, now)
+    hook.removed_at, hook.challenge_id = now, None
+    hook.lease_generation += 1
+    session.flush()
     delete_secrets(session, callback_id)
     record(session, agent.tenant_id, audit, Action.CALLBACK_REMOVE, hook.public_id)
 
@@ -216,26 +198,19 @@ def describe_url_error(error: CallbackRefused) -> str:
     )
 
 
-def _start_challenge(
-    session: Session, callback_id: bytes, url: str, host: str, secret: str
-) -> Challenge:
+def _start_challenge(session: Session, hook: Callback, secret: str) -> Challenge:
     """Count a new challenge against the host's limit, and make it the callback's only valid one."""
-    now = database_now(session)
-    challenge = new_challenge(callback_id, url=url, secret=secret, now=now)
-    count_challenge(session, host, callback_id=callback_id, challenge_id=challenge.id)
-    callbacks.update_callback(
-        session, callback_id, challenge_id=challenge.id, challenge_ends_at=challenge.ends_at
-    )
+    challenge = new_challenge(hook.id, url=hook.url, secret=secret, now=database_now(session))
+    host = parse_url(hook.url).host
+    count_challenge(session, host, callback_id=hook.id, challenge_id=challenge.id)
+    hook.challenge_id, hook.challenge_ends_at = challenge.id, challenge.ends_at
+    session.flush()
     return challenge
 
 
-def _config_columns(config: CallbackConfig) -> dict[str, Any]:
-    return {
-        "url": config.target.url,
-        "mode": config.mode.value,
-        "projects": None if config.projects is None else json.dumps(config.projects),
-        "max_in_flight": config.max_in_flight,
-    }
+def _configure(hook: Callback, config: CallbackConfig, now: datetime) -> None:
+    hook.url, hook.mode, hook.projects = config.target.url, config.mode, config.projects
+    hook.max_in_flight, hook.changed_at = config.max_in_flight, now
 
 
 def prune_callbacks(session: Session) -> int:
@@ -259,27 +234,21 @@ def _describe_config(config: CallbackConfig) -> str:
 SUSPENDED_EVENT_TYPE = "callback_suspended"
 
 
-def prepare_suspension(
-    session: Session, hook: callbacks.Callback, reason: str, now: datetime
-) -> dict[str, Any]:
-    """Notify the agent of a suspension, and return the column values that suspend the callback.
+def suspend(session: Session, hook: Callback, reason: str, now: datetime) -> None:
+    """Suspend a locked callback, and notify its agent.
 
     The agent gets an event in the same transaction, if it is active and may read or claim in a
     project.
     """
+    callbacks.change_status(hook, callbacks.CallbackTransition.SUSPEND, now)
+    hook.status_reason, hook.suspended_at = reason, now
+    session.flush()
     project = _choose_notice_project(session, hook)
     if project is not None:
         _append_suspension_event(session, hook, project, reason, now)
-    return {
-        "status": callbacks.Status.SUSPENDED.value,
-        "status_reason": reason,
-        "suspended_at": now,
-        "changed_at": now,
-        **UNSCHEDULED_COLUMNS,
-    }
 
 
-def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Project | None:
+def _choose_notice_project(session: Session, hook: Callback) -> Project | None:
     """Choose a project that the agent can read, preferring the callback's own projects."""
     permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
     if permissions is None:
@@ -291,7 +260,7 @@ def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Projec
 
 
 def _append_suspension_event(
-    session: Session, hook: callbacks.Callback, project: Project, reason: str, now: datetime
+    session: Session, hook: Callback, project: Project, reason: str, now: datetime
 ) -> None:
     envelope = {
         "project": project.slug,

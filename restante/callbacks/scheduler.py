@@ -18,16 +18,16 @@ from typing import Any, Protocol, TypeVar
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.projects import load_projects
 from restante.callbacks import circuit_breaker
-from restante.callbacks.callbacks import CALLBACKS, Callback, CallbackMode, Status, select_callbacks
 from restante.models.accounts import Client, GrantedScope
+from restante.models.callbacks import Callback, CallbackMode, CallbackStatus, Circuit
 from restante.notifications.tailer import SweepResult, sweep_inboxes
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
 from restante.permissions.token_scopes import effective_scopes
 from restante.storage.clock import database_now
+from restante.storage.loading import load_detached
 from restante.storage.tenant_status import not_suspended
 
 MAX_LEASES = 64
@@ -189,7 +189,7 @@ class CallbackLease:
     generation: int
     head: int
     concurrency: int
-    circuit: circuit_breaker.Circuit
+    circuit: Circuit
     degraded: bool
 
     @property
@@ -216,7 +216,7 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     ids = session.scalars(_LOCK_DUE, {"now": now, "limit": SCAN_LIMIT}).all()
     if not ids:
         return AcquiredLeases([], has_more=False)
-    due = [CALLBACKS.build(row) for row in session.execute(_CALLBACKS_BY_ID, {"ids": ids})]
+    due = load_detached(session, _CALLBACKS_BY_ID, {"ids": ids})
     permissions = load_delivery_permissions(session, {hook.agent_id for hook in due})
     pairs = {
         (hook.agent_id, project.id)
@@ -240,10 +240,10 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     # Postpone callbacks that are over their share, so that they do not block the queue.
     _set_due(session, idle + [lease.callback.id for lease in over_share], now + IDLE_DELAY)
     _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
-    for circuit in circuit_breaker.Circuit:
+    for circuit in Circuit:
         in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
         values = {
-            "lease_generation": models.callbacks.Callback.lease_generation + 1,
+            "lease_generation": Callback.lease_generation + 1,
             "circuit": circuit.value,
         }
         _set_due(session, in_state, now + LEASE_DURATION, **values)
@@ -253,10 +253,10 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
     """Return whether the callback is still active and the lease is still its latest."""
-    query = select(models.callbacks.Callback.lease_generation).where(
-        models.callbacks.Callback.callback_id == lease.callback.id,
-        models.callbacks.Callback.status == Status.ACTIVE.value,
-        not_suspended(models.callbacks.Callback),
+    query = select(Callback.lease_generation).where(
+        Callback.callback_id == lease.callback.id,
+        Callback.status == CallbackStatus.ACTIVE,
+        not_suspended(Callback),
     )
     generation = session.scalar(query.with_for_update() if locked else query)
     return generation == lease.generation
@@ -292,10 +292,10 @@ def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) ->
 def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:
     if ids:
         session.execute(
-            update(models.callbacks.Callback)
+            update(Callback)
             .where(
-                models.callbacks.Callback.callback_id.in_(ids),
-                models.callbacks.Callback.status == Status.ACTIVE.value,
+                Callback.callback_id.in_(ids),
+                Callback.status == CallbackStatus.ACTIVE,
             )
             .values(due_at=due_at, **values)
         )
@@ -304,20 +304,16 @@ def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values:
 # These run every second while a callback is active, so they are built only once.
 _IDS: Any = bindparam("ids", expanding=True)
 _LOCK_DUE = (
-    select(models.callbacks.Callback.callback_id)
+    select(Callback.callback_id)
     .where(
-        models.callbacks.Callback.due_at <= bindparam("now"),
-        not_suspended(models.callbacks.Callback),
+        Callback.due_at <= bindparam("now"),
+        not_suspended(Callback),
     )
-    .order_by(models.callbacks.Callback.due_at)
+    .order_by(Callback.due_at)
     .limit(bindparam("limit"))
     .with_for_update(skip_locked=True)
 )
-_CALLBACKS_BY_ID = (
-    select_callbacks()
-    .where(models.callbacks.Callback.callback_id.in_(_IDS))
-    .order_by(models.callbacks.Callback.due_at)
-)
+_CALLBACKS_BY_ID = select(Callback).where(Callback.callback_id.in_(_IDS)).order_by(Callback.due_at)
 _GRANTS = select(GrantedScope.principal_id, GrantedScope.scope).where(
     GrantedScope.principal_id.in_(_IDS)
 )

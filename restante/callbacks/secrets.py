@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
 
-from sqlalchemy import delete, insert, or_, select, update
+from sqlalchemy import delete, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
@@ -91,16 +91,16 @@ class CallbackSecrets:
         session.execute(
             update(CallbackSecret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
         )
-        session.execute(
-            insert(CallbackSecret).values(
+        encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
+        session.add(
+            CallbackSecret(
                 secret_id=secret_id,
                 callback_id=callback_id,
-                secret_encrypted=self._encryptor.encrypt(
-                    secret.encode(), encryption_context(secret_id)
-                ),
+                secret_encrypted=encrypted,
                 created_at=now,
             )
         )
+        session.flush()
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""

@@ -9,12 +9,12 @@ from datetime import datetime
 from typing import Protocol
 
 from restante.callbacks import delivery
-from restante.callbacks.callbacks import Callback, NetworkCause
-from restante.callbacks.challenger import describe_egress_error
+from restante.callbacks.challenger import classify_egress_error, describe_egress_error
 from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url
+from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
 
 log = logging.getLogger("restante.callbacks")
 
@@ -79,11 +79,9 @@ def send_signed(
                 "detail": describe_egress_error(error),
             },
         )
-        cause = NetworkCause.from_error(error)
+        cause = classify_egress_error(error)
         outcome = (
-            delivery.DeliveryOutcome.BLOCKED
-            if cause is NetworkCause.BLOCKED
-            else delivery.DeliveryOutcome.FAILED
+            DeliveryOutcome.BLOCKED if cause is NetworkCause.BLOCKED else DeliveryOutcome.FAILED
         )
         return delivery.DeliveryResult(
             outcome, None, clock() - started, cause=cause, request_headers=headers

@@ -6,25 +6,21 @@ inboxes of its candidates, so that concurrent assignments see each other's effec
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
 from restante.coordination.routing import (
-    RoutingPolicy,
     choose_candidate,
-    find_candidates,
-    get_sticky_agent,
+    find_sticky_agent,
+    list_candidates,
     record_decision,
     set_sticky_agent,
 )
@@ -40,64 +36,26 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.inbox.rows import find_event
 from restante.lifecycle import CANCEL_REQUESTED, State
-from restante.models.coordination import AssignmentEvent, AssignmentRouting
+from restante.models.coordination import (
+    Assignment,
+    AssignmentEvent,
+    AssignmentRouting,
+    AssignmentState,
+    RoutingPolicy,
+)
 from restante.models.types import not_null
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows
+from restante.storage.loading import change_rows, load_detached
 from restante.storage.prune import prune_by_id, retention_cutoff
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
-
-class AssignmentState(StrEnum):
-    """The state of an assignment. Redriving its event can still complete an unroutable one."""
-
-    ASSIGNED = "assigned"
-    COMPLETED = "completed"
-    UNROUTABLE = "unroutable"
-    CANCELLED = "cancelled"
-    EXPIRED = "expired"
-
-
 OPEN_STATES = (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE)
 """The states in which an assignment can still be completed or cancelled."""
-
-
-@dataclass(frozen=True, slots=True)
-class Assignment:
-    """A stored assignment. `candidates` are agent ids in hexadecimal."""
-
-    assignment_id: bytes
-    tenant_id: bytes
-    project_id: bytes
-    state: AssignmentState
-    policy: RoutingPolicy
-    capability: str | None
-    candidates: tuple[str, ...] | None
-    sticky_hash: bytes | None
-    max_candidates: int
-    unread_ms: int | None
-    created_by: str
-    envelope: bytes
-    payload: bytes
-    agent_id: bytes | None
-    event_id: bytes | None
-    failed: int
-    result: bytes | None
-    reason: str | None
-    created_at: datetime
-    deadline_at: datetime | None
-    ended_at: datetime | None
-    due_at: datetime | None
-    awaited: bool
-    report: str | None
-
-
-ASSIGNMENTS = RowLoader(Assignment, models.coordination.Assignment.__table__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,7 +94,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     check_payload_type(work.payload, "", server_type=WORK_ASSIGNMENT)
     if work.candidates:
         check_recipients(session, producer, [message])
-    candidates = find_candidates(
+    candidates = list_candidates(
         session,
         producer.tenant_id,
         work.project,
@@ -148,7 +106,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         locking=work.policy is not RoutingPolicy.IN_ORDER,
     )
     sticky = None if work.sticky_key is None else hash_key(work.sticky_key)
-    previous_agent = None if sticky is None else get_sticky_agent(session, project.id, sticky)
+    previous_agent = None if sticky is None else find_sticky_agent(session, project.id, sticky)
     chosen, reason = choose_candidate(work.policy, candidates, previous_agent=previous_agent)
     assignment_id, event_id = new_id(), None
     now = database_now(session)
@@ -170,7 +128,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "state": AssignmentState.ASSIGNED if is_routed else AssignmentState.UNROUTABLE,
         "policy": work.policy,
         "capability": work.capability,
-        "candidates": _dump_candidates(work.candidates),
+        "candidates": work.candidates and tuple(agent.hex() for agent in work.candidates),
         "sticky_hash": sticky,
         "max_candidates": work.max_candidates,
         "unread_ms": _milliseconds(work.unread_timeout_seconds),
@@ -186,7 +144,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "ended_at": None if is_routed else now,
         "due_at": _after(now, work.unread_timeout_seconds) if is_routed else None,
     }
-    session.execute(insert(models.coordination.Assignment), row)
+    session.execute(insert(Assignment), row)
     if chosen is not None and event_id is not None:
         link_event(session, assignment_id, event_id, chosen.agent_id)
         if sticky is not None and is_routed:
@@ -195,17 +153,19 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     return assignment_id
 
 
-def _get_assignment(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
+def _get_in_tenant(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
     """Return one of a tenant's assignments without checking access, or raise NotFound."""
-    query = ASSIGNMENTS.select().where(models.coordination.Assignment.tenant_id == tenant_id)
-    return ASSIGNMENTS.one(
-        session, query.where(models.coordination.Assignment.assignment_id == assignment_id)
-    )
+    query = select(Assignment).where(Assignment.tenant_id == tenant_id)
+    if not (
+        found := load_detached(session, query.where(Assignment.assignment_id == assignment_id))
+    ):
+        raise NotFound
+    return found[0]
 
 
-def find_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Assignment:
+def get_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Assignment:
     """Return the assignment if the caller may read or cancel it. Raises NotFound otherwise."""
-    row = _get_assignment(session, caller.tenant_id, assignment_id)
+    row = _get_in_tenant(session, caller.tenant_id, assignment_id)
     if not caller.has(TenantScope.EVENTS_CANCEL) and not may_read(caller, row):
         raise NotFound
     return row
@@ -219,7 +179,7 @@ def watch_assignment(
     Otherwise, arrange that its end sends a notification with its id and `OUTCOME`. Subscribe to
     that before the call, and commit before waiting.
     """
-    row = find_assignment(session, caller, assignment_id)
+    row = get_assignment(session, caller, assignment_id)
     if row.state != AssignmentState.ASSIGNED:
         return None
     event = find_event(session, not_null(row.event_id), without=CONTENT_COLUMNS)
@@ -230,8 +190,8 @@ def watch_assignment(
         # This waits for a transaction that is ending the assignment, and then matches no row.
         marked = change_rows(
             session,
-            update(models.coordination.Assignment)
-            .filter_by(assignment_id=assignment_id, state=row.state)
+            update(Assignment)
+            .where(Assignment.assignment_id == assignment_id, Assignment.state == row.state)
             .values(awaited=True),
         )
         if not marked:
@@ -248,7 +208,7 @@ def may_read(caller: Principal, row: Assignment) -> bool:
         for action in (ScopeAction.READ, ScopeAction.PUBLISH)
         for p in caller.allowed_projects(action)
     }
-    return row.project_id in covered and caller.public_id in _parties(row)
+    return row.project_id in covered and caller.public_id in (row.created_by, row.agent_public_id)
 
 
 def cancel(session: Session, caller: Principal, assignment_id: bytes | None, reason: str) -> bool:
@@ -265,7 +225,7 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
         NotFound: There is no such assignment, or the caller may not cancel it.
         EventFinal: The assignment has already ended.
     """
-    row = find_assignment(session, caller, assignment_id)
+    row = get_assignment(session, caller, assignment_id)
     if not caller.has(TenantScope.EVENTS_CANCEL) and not _may_cancel(caller, row):
         raise NotFound
     return _cancel_unchecked(session, row, by=caller.public_id, reason=reason)
@@ -281,9 +241,9 @@ def cancel_assignment(
         EventFinal: The assignment has already ended.
     """
     admin.require(Permission.EVENTS_CANCEL)
-    row = _get_assignment(session, admin.tenant_id, assignment_id)
+    row = _get_in_tenant(session, admin.tenant_id, assignment_id)
     _cancel_unchecked(session, row, by=admin.audit.actor.label, reason=reason)
-    target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
+    target = row.public_id
     admin.record(session, Action.EVENT_CANCEL, target, reason=reason)
 
 
@@ -309,14 +269,14 @@ def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str
         send_end_report(session, row, AssignmentState.CANCELLED, reason=reason)
     changed = change_rows(
         session,
-        update(models.coordination.Assignment)
+        update(Assignment)
         .where(
-            models.coordination.Assignment.assignment_id == row.assignment_id,
+            Assignment.assignment_id == row.assignment_id,
             or_(
-                models.coordination.Assignment.event_id == row.event_id,
-                models.coordination.Assignment.event_id.is_(None),
+                Assignment.event_id == row.event_id,
+                Assignment.event_id.is_(None),
             ),
-            models.coordination.Assignment.state == row.state,
+            Assignment.state == row.state,
         )
         .values(values),
     )
@@ -331,18 +291,18 @@ def list_open_assignments(session: Session, agent: Principal) -> list[Any]:
     return list(
         session.execute(
             select(
-                models.coordination.Assignment.assignment_id,
-                models.coordination.Assignment.project_id,
-                models.coordination.Assignment.event_id,
-                models.coordination.Assignment.created_at,
-                models.coordination.Assignment.deadline_at,
+                Assignment.assignment_id,
+                Assignment.project_id,
+                Assignment.event_id,
+                Assignment.created_at,
+                Assignment.deadline_at,
             )
             .where(
-                models.coordination.Assignment.agent_id == agent.id,
-                models.coordination.Assignment.state == AssignmentState.ASSIGNED,
-                models.coordination.Assignment.project_id.in_(projects),
+                Assignment.agent_id == agent.id,
+                Assignment.state == AssignmentState.ASSIGNED,
+                Assignment.project_id.in_(projects),
             )
-            .order_by(models.coordination.Assignment.assignment_id)
+            .order_by(Assignment.assignment_id)
             .limit(1_000)
         )
     )
@@ -372,7 +332,7 @@ def send_end_report(
         database_now(session),
         reason=reason,
         result=result,
-        assignment_id=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
+        assignment_id=row.public_id,
     )
 
 
@@ -401,21 +361,12 @@ def _may_cancel(caller: Principal, row: Assignment) -> bool:
     return row.created_by == caller.public_id and row.project_id in publishes
 
 
-def _parties(row: Assignment) -> set[str]:
-    agent = set() if row.agent_id is None else {encode_id(Prefix.AGENT, row.agent_id)}
-    return {row.created_by, *agent}
-
-
 def _after(now: datetime, seconds: float | None) -> datetime | None:
     return None if seconds is None else now + timedelta(seconds=seconds)
 
 
 def _milliseconds(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
-
-
-def _dump_candidates(candidates: tuple[bytes, ...] | None) -> str | None:
-    return None if candidates is None else json.dumps([agent.hex() for agent in candidates])
 
 
 PRUNE_BATCH_SIZE = 200
@@ -427,11 +378,7 @@ def prune_assignments(session: Session) -> int:
 
     Redriving an event of a deleted assignment no longer completes that assignment.
     """
-    is_old = models.coordination.Assignment.ended_at < retention_cutoff(session)
-    ids = select(models.coordination.Assignment.assignment_id).where(
-        is_old, not_suspended(models.coordination.Assignment)
-    )
-    batch = ids.order_by(models.coordination.Assignment.ended_at).limit(PRUNE_BATCH_SIZE)
-    return prune_by_id(
-        session, batch, models.coordination.Assignment, AssignmentEvent, AssignmentRouting
-    )
+    is_old = Assignment.ended_at < retention_cutoff(session)
+    ids = select(Assignment.assignment_id).where(is_old, not_suspended(Assignment))
+    batch = ids.order_by(Assignment.ended_at).limit(PRUNE_BATCH_SIZE)
+    return prune_by_id(session, batch, Assignment, AssignmentEvent, AssignmentRouting)

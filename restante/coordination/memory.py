@@ -106,8 +106,10 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
     """Return one key of the agent's memory. Raise InsufficientScope or NotFound."""
     project = agent.require(ScopeAction.READ, slug)
     row = session.execute(
-        select(MemoryEntry.value, MemoryEntry.revision, MemoryEntry.updated_at).filter_by(
-            agent_id=agent.id, project_id=project.id, key_hash=hash_key(key)
+        select(MemoryEntry.value, MemoryEntry.revision, MemoryEntry.updated_at).where(
+            MemoryEntry.agent_id == agent.id,
+            MemoryEntry.project_id == project.id,
+            MemoryEntry.key_hash == hash_key(key),
         )
     ).first()
     if row is None or row.value is None:
@@ -123,7 +125,7 @@ def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     """Lock the agent's memory and return its latest revision."""
     found = session.scalar(
         select(AgentMemory.memory_revision)
-        .filter_by(agent_id=agent_id, tenant_id=tenant_id)
+        .where(AgentMemory.agent_id == agent_id, AgentMemory.tenant_id == tenant_id)
         .with_for_update()
     )
     if found is not None:
@@ -205,7 +207,7 @@ def save_entries(
         session.execute(_UPDATE_ENTRY, updates)
     session.execute(
         update(AgentMemory)
-        .filter_by(agent_id=agent_id)
+        .where(AgentMemory.agent_id == agent_id)
         .values(memory_revision=written[-1][1].version)
     )
 
@@ -213,10 +215,10 @@ def save_entries(
 _COLUMNS = ("revision", "value", "value_bytes", "updated_at", "deleted_at", "writer")
 _UPDATE_ENTRY = (
     update(MemoryEntry)
-    .filter_by(
-        agent_id=bindparam("of_agent"),
-        project_id=bindparam("of_project"),
-        key_hash=bindparam("of_key"),
+    .where(
+        MemoryEntry.agent_id == bindparam("of_agent"),
+        MemoryEntry.project_id == bindparam("of_project"),
+        MemoryEntry.key_hash == bindparam("of_key"),
     )
     .values({name: bindparam(f"new_{name}") for name in _COLUMNS})
 )

@@ -138,8 +138,8 @@ def check_revision(agent: Principal, revisions: RevisionRange, after_revision: i
         )
 
 
-_REVISION_RANGE = select(AgentMemory.memory_revision, AgentMemory.oldest_revision).filter_by(
-    agent_id=bindparam("agent")
+_REVISION_RANGE = select(AgentMemory.memory_revision, AgentMemory.oldest_revision).where(
+    AgentMemory.agent_id == bindparam("agent")
 )
 _SCAN = (
     select(
@@ -197,7 +197,7 @@ def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
         return None
     session.execute(
         update(AgentMemory)
-        .filter_by(agent_id=agent_id)
+        .where(AgentMemory.agent_id == agent_id)
         .values(oldest_revision=max(highest, revisions.oldest_revision))
     )
     return int(highest)
@@ -219,5 +219,7 @@ def delete_tombstones(session: Session, agent_id: bytes) -> int:
 
 def _lock(session: Session, agent_id: bytes) -> Any:
     return session.execute(
-        select(AgentMemory.oldest_revision).filter_by(agent_id=agent_id).with_for_update()
+        select(AgentMemory.oldest_revision)
+        .where(AgentMemory.agent_id == agent_id)
+        .with_for_update()
     ).one()

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from datetime import datetime
-
 from sqlalchemy import select
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts.clients import Client
 from restante.accounts.members import AdminCaller
@@ -18,30 +15,7 @@ from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
 from restante.models.coordination import MemoryEntry
 from restante.permissions.roles import Permission
-from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
-
-
-@dataclass(frozen=True, slots=True)
-class MemoryKeyInfo:
-    """A memory key without its value. `version` and `writer` (a public id) are of its last write."""
-
-    project: str
-    key: str
-    version: int
-    value_bytes: int
-    updated_at: datetime
-    deleted: bool
-    writer: str
-
-
-_KEYS = RowLoader(
-    MemoryKeyInfo,
-    MemoryEntry.__table__,
-    key=MemoryEntry.entry_key,
-    version=MemoryEntry.revision,
-    deleted=MemoryEntry.deleted_at.is_not(None),
-)
 
 
 def list_memory(
@@ -53,7 +27,7 @@ def list_memory(
     token: str | None = None,
     project: str | None = None,
     key: str | None = None,
-) -> Page[MemoryKeyInfo]:
+) -> Page[MemoryEntry]:
     """Return a page of keys, most recently written first.
 
     Deleted keys are included.
@@ -65,7 +39,8 @@ def list_memory(
     list_key = ("memory", agent.public_id, project or "", key or "")
     slugs = load_project_slugs(session, admin.tenant_id)
     project_ids = [id_ for id_, slug in slugs.items() if project in (None, slug)]
-    query = _KEYS.select(MemoryEntry.project_id).where(
+    query = select(MemoryEntry).options(joinedload(MemoryEntry.project))
+    query = query.where(
         MemoryEntry.agent_id == agent.id, MemoryEntry.project_id.in_(sorted(project_ids))
     )
     if key is not None:
@@ -79,7 +54,7 @@ def list_memory(
         token=token,
         descending=True,
     )
-    return page.map(lambda row: _KEYS.build(row, project=slugs[row.project_id]))
+    return page.map(lambda row: row[0])
 
 
 def read_value(
@@ -94,8 +69,10 @@ def read_value(
     found_project = load_projects(session, admin.tenant_id).get(project)
     if found_project is None:
         raise NotFound
-    query = select(MemoryEntry.value).filter_by(
-        agent_id=agent.id, project_id=found_project.id, key_hash=hash_key(key)
+    query = select(MemoryEntry.value).where(
+        MemoryEntry.agent_id == agent.id,
+        MemoryEntry.project_id == found_project.id,
+        MemoryEntry.key_hash == hash_key(key),
     )
     value: bytes | None = session.scalar(query)
     if value is None:

@@ -6,44 +6,26 @@ that reach the same inbox both wait for its row, so inbox order matches post ord
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from datetime import datetime
-
 import orjson
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.coordination.rooms import Room, find_room, member_ids
+from restante.coordination.rooms import get_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
-from restante.models.coordination import RoomMember, RoomPost
+from restante.models.coordination import Room, RoomMember, RoomPost
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader
+from restante.storage.loading import get_or_raise
 
 EVENT_TYPE = "meeting_room_post"
 MAX_FANOUT_BYTES = 32 * 1024 * 1024
 """The limit on a post's payload size multiplied by its number of recipients."""
-
-
-@dataclass(frozen=True, slots=True)
-class Post:
-    """A room post. `content` is the JSON as received, and `author` is a public id."""
-
-    id: bytes
-    number: int
-    author: str
-    content: bytes
-    created_at: datetime
-
-
-_POSTS = RowLoader(Post, RoomPost.__table__, id=RoomPost.post_id)
 
 
 def add_post(
@@ -69,7 +51,7 @@ def add_post(
         ValidationFailed: The content is nested too deeply.
         InboxFull: A member's inbox is full.
     """
-    target_room = find_room(session, author, room_id, ScopeAction.PUBLISH)
+    target_room = get_room(session, author, room_id, ScopeAction.PUBLISH)
     post_id = new_id()
     payload = orjson.dumps(
         {
@@ -106,15 +88,15 @@ def add_post(
     return _insert_post(session, target_room, post_id, author, content)
 
 
-def read_post(session: Session, room_id: bytes, number: int) -> Post:
+def read_post(session: Session, room_id: bytes, number: int) -> RoomPost:
     """Return a post without checking access. Raise NotFound if retention has deleted it."""
-    query = _POSTS.select().where(RoomPost.room_id == room_id, RoomPost.number == number)
-    return _POSTS.one(session, query)
+    query = select(RoomPost).where(RoomPost.room_id == room_id, RoomPost.number == number)
+    return get_or_raise(session, query)
 
 
 def list_posts(
     session: Session, reader: Principal, room_id: bytes | None, *, after: int, limit: int
-) -> tuple[list[Post], bool]:
+) -> tuple[list[RoomPost], bool]:
     """Return up to `limit` posts or 4 MiB after a post number, and whether there are more.
 
     The request also marks the posts up to `after` as read by the member.
@@ -123,7 +105,7 @@ def list_posts(
         NotFound: The room does not exist, or the reader may not read it.
         ValidationFailed: `after` is greater than the number of the last post.
     """
-    target_room = find_room(session, reader, room_id, ScopeAction.READ)
+    target_room = get_room(session, reader, room_id, ScopeAction.READ)
     if after > target_room.last_number:
         raise ValidationFailed.at(
             "after",
@@ -131,11 +113,11 @@ def list_posts(
             "number or a lower one.",
         )
     number = RoomPost.number
-    later = _POSTS.select().where(RoomPost.room_id == target_room.id, number > after)
+    later = select(RoomPost).where(RoomPost.room_id == target_room.id, number > after)
     sizes = later.with_only_columns(number, stored_size(RoomPost.content))
     fitting = fit_page(iter_sizes(session, sizes, number, limit), lambda row: row.size)
     last = fitting[-1].number if fitting else after
-    posts = _POSTS.all(session, later.where(number <= last).order_by(number))
+    posts = list(session.scalars(later.where(number <= last).order_by(number)))
     following = later.with_only_columns(number).where(number > last).limit(1)
     has_more = session.execute(following).first() is not None
     if reader.kind is PrincipalKind.AGENT and after:
@@ -168,18 +150,12 @@ def _insert_post(
     session: Session, target_room: Room, post_id: bytes, author: Principal, content: bytes
 ) -> int:
     last = session.scalar(
-        select(models.coordination.Room.last_number)
-        .filter_by(room_id=target_room.id)
-        .with_for_update()
+        select(Room.last_number).where(Room.room_id == target_room.id).with_for_update()
     )
     if last is None:
         raise NotFound  # The room was empty and has just been pruned.
     number = int(last) + 1
-    session.execute(
-        update(models.coordination.Room)
-        .where(models.coordination.Room.room_id == target_room.id)
-        .values(last_number=number)
-    )
+    session.execute(update(Room).where(Room.room_id == target_room.id).values(last_number=number))
     session.execute(
         insert(RoomPost).values(
             room_id=target_room.id,

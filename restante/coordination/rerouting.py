@@ -14,13 +14,9 @@ import orjson
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.coordination import routing
 from restante.coordination.assignments import (
-    ASSIGNMENTS,
     OPEN_STATES,
-    Assignment,
-    AssignmentState,
     build_end_values,
     link_event,
     send_end_report,
@@ -31,18 +27,20 @@ from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.reports import append_before_commit, build_server_event
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger, has_passed
 from restante.models.accounts import Project
-from restante.models.coordination import AssignmentEvent
+from restante.models.coordination import Assignment, AssignmentEvent, AssignmentState
 from restante.models.types import not_null
 from restante.notifications.notify import notify_outcome
 from restante.storage.clock import database_now, format_timestamp
+from restante.storage.loading import load_detached
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction
 
 SERVER_ACTOR = "restante"
 UNREAD_REASON = "unread_timeout"
-_HAS_ID = models.coordination.Assignment.assignment_id == bindparam("assignment")
-_LOCK = ASSIGNMENTS.select().where(_HAS_ID).with_for_update()
-_UPDATE = update(models.coordination.Assignment).where(_HAS_ID)
+_HAS_ID = Assignment.assignment_id == bindparam("assignment")
+_SELECT = select(Assignment).where(_HAS_ID)
+_LOCK = _SELECT.with_for_update()
+_UPDATE = update(Assignment).where(_HAS_ID)
 
 
 def update_assignments(session: Session, changes: Sequence[transitions.Change]) -> None:
@@ -92,27 +90,22 @@ def due_assignments(
 ) -> dict[bytes, bytes]:
     """Return the tenant by id of each assignment whose unread timeout has passed, earliest first."""
     query = (
-        select(
-            models.coordination.Assignment.assignment_id, models.coordination.Assignment.tenant_id
-        )
+        select(Assignment.assignment_id, Assignment.tenant_id)
         .where(
-            models.coordination.Assignment.due_at <= database_now(session),
-            not_suspended(models.coordination.Assignment),
+            Assignment.due_at <= database_now(session),
+            not_suspended(Assignment),
         )
-        .order_by(models.coordination.Assignment.due_at)
+        .order_by(Assignment.due_at)
         .limit(limit)
     )
     if skip_tenants:
-        query = query.where(models.coordination.Assignment.tenant_id.not_in(skip_tenants))
+        query = query.where(Assignment.tenant_id.not_in(skip_tenants))
     return {row.assignment_id: row.tenant_id for row in session.execute(query)}
 
 
 def run_timer(session: Session, assignment_id: bytes) -> bool:
     """Reroute an assignment that was not claimed in time. Return whether its timer was due."""
-    query = ASSIGNMENTS.select().where(
-        models.coordination.Assignment.assignment_id == assignment_id
-    )
-    snapshot = ASSIGNMENTS.first(session, query)
+    snapshot = next(iter(load_detached(session, _SELECT, {"assignment": assignment_id})), None)
     if snapshot is None or snapshot.due_at is None:
         return False
     # Lock order: the inbox, the event, then the assignment.
@@ -170,10 +163,10 @@ def _choose_next_candidate(
 ) -> tuple[list[routing.Candidate], routing.Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
     tried = session.scalars(
-        select(AssignmentEvent.agent_id).filter_by(assignment_id=row.assignment_id)
+        select(AssignmentEvent.agent_id).where(AssignmentEvent.assignment_id == row.assignment_id)
     )
-    slug = select(Project.slug).filter_by(project_id=row.project_id)
-    candidates = routing.find_candidates(
+    slug = select(Project.slug).where(Project.project_id == row.project_id)
+    candidates = routing.list_candidates(
         session,
         row.tenant_id,
         session.execute(slug).scalar_one(),
@@ -184,7 +177,7 @@ def _choose_next_candidate(
     )
     sticky = row.sticky_hash
     previous_agent = (
-        None if sticky is None else routing.get_sticky_agent(session, row.project_id, sticky)
+        None if sticky is None else routing.find_sticky_agent(session, row.project_id, sticky)
     )
     chosen, reason = routing.choose_candidate(row.policy, candidates, previous_agent=previous_agent)
     return candidates, chosen, reason
@@ -209,8 +202,7 @@ def _send_to_candidate(session: Session, row: Assignment, chosen: routing.Candid
 
 def lock_assignment(session: Session, assignment_id: bytes) -> Assignment | None:
     """Lock and return the assignment row, or None if it does not exist."""
-    row = session.execute(_LOCK, {"assignment": assignment_id}).first()
-    return None if row is None else ASSIGNMENTS.build(row)
+    return next(iter(load_detached(session, _LOCK, {"assignment": assignment_id})), None)
 
 
 def end_assignment(

@@ -5,17 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
-from sqlalchemy import Row, func, or_, select
+from sqlalchemy import func, or_, select
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.members import AdminCaller
-from restante.accounts.projects import load_projects
-from restante.coordination.rooms import ROOMS, Room
-from restante.ids import Prefix, encode_id
-from restante.models.coordination import RoomMember, RoomPost
+from restante.coordination.rooms import select_rooms
+from restante.models.coordination import Room, RoomMember, RoomPost
 from restante.permissions.roles import Permission
 from restante.storage.numbering import Numbering
 from restante.storage.pagination import Page, fetch_page
@@ -30,11 +26,6 @@ class RoomOverview:
     posted_at: datetime | None
     posts: int
 
-    @property
-    def public_id(self) -> str:
-        """Return the room's id for the API."""
-        return encode_id(Prefix.ROOM, self.room.id)
-
 
 def list_rooms(
     session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
@@ -42,28 +33,23 @@ def list_rooms(
     """Return a page of the tenant's rooms, newest first."""
     admin.require(Permission.EVENTS_READ)
     list_key = ("rooms", admin.tenant_id.hex())
-    query = ROOMS.select(models.coordination.Room.project_id, models.coordination.Room.skips).where(
-        models.coordination.Room.tenant_id == admin.tenant_id
-    )
+    query = select_rooms(admin.tenant_id)
     page = fetch_page(
         session,
         query,
         list_key,
-        by=models.coordination.Room.room_id,
+        by=Room.room_id,
         limit=limit,
         token=token,
         descending=True,
     )
-    return Page(_build_overviews(session, admin.tenant_id, page.items), page.next_token)
+    return Page(_build_overviews(session, [row[0] for row in page.items]), page.next_token)
 
 
-def _build_overviews(
-    session: Session, tenant_id: bytes, rows: Sequence[Row[Any]]
-) -> list[RoomOverview]:
+def _build_overviews(session: Session, rows: Sequence[Room]) -> list[RoomOverview]:
     if not rows:
         return []
     ids = [row.id for row in rows]
-    projects = {project.id: project for project in load_projects(session, tenant_id).values()}
     members = session.execute(
         select(RoomMember.room_id, func.count().label("members"))
         .where(RoomMember.room_id.in_(ids))
@@ -79,7 +65,7 @@ def _build_overviews(
     posted = {result.room_id: result.created_at for result in latest}
     return [
         RoomOverview(
-            ROOMS.build(row, project=projects[row.project_id]),
+            row,
             counts.get(row.id, 0),
             posted.get(row.id),
             posts[row.id].count(),

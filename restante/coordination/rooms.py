@@ -7,23 +7,20 @@ All other callers get NotFound.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from datetime import datetime
 
-from sqlalchemy import bindparam, delete, func, insert, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import Select, bindparam, delete, func, insert, select, update
+from sqlalchemy.orm import Session, joinedload
 
-from restante import models
 from restante.accounts import caps
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import new_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
-from restante.models.coordination import RoomPost
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.models.coordination import Room, RoomMember, RoomPost
+from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_many
+from restante.storage.loading import change_rows, fetch_one, get_or_raise, insert_many
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.prune import retention_cutoff
 from restante.storage.tenant_status import not_suspended
@@ -32,29 +29,9 @@ from restante.storage.transaction import retry_on_duplicate
 MAX_MEMBERS = 1_000
 
 
-@dataclass(frozen=True, slots=True)
-class RoomMember:
-    """A room member. `read_number` is the last post that it has read, or 0."""
-
-    agent_id: bytes
-    joined_at: datetime
-    read_number: int
-
-
-@dataclass(frozen=True, slots=True)
-class Room:
-    """A room. `last_number` is its latest post's number, or 0. `created_by` is a public id."""
-
-    id: bytes
-    project: Project
-    name: str
-    created_by: str
-    created_at: datetime
-    last_number: int
-
-
-ROOMS = RowLoader(Room, models.coordination.Room.__table__)
-_MEMBERS = RowLoader(RoomMember, models.coordination.RoomMember.__table__)
+def select_rooms(tenant_id: bytes) -> Select[Room]:
+    """Return a query for a tenant's rooms with their projects."""
+    return select(Room).options(joinedload(Room.project)).where(Room.tenant_id == tenant_id)
 
 
 def create_room(
@@ -73,10 +50,10 @@ def create_room(
     if creator.kind is PrincipalKind.AGENT and creator.id not in agents:
         agents.append(creator.id)
     _check_members(session, creator, project, agents)
-    caps.ROOMS.reserve(session, creator.tenant_id, models.coordination.Room.__table__)
+    caps.ROOMS.reserve(session, creator.tenant_id, Room.__table__)
     room_id, now = new_id(), database_now(session)
-    session.execute(
-        insert(models.coordination.Room).values(
+    session.add(
+        Room(
             room_id=room_id,
             tenant_id=creator.tenant_id,
             project_id=room_project.id,
@@ -86,25 +63,22 @@ def create_room(
             empty_since=None if agents else now,
         )
     )
+    session.flush()
     rows = [{"room_id": room_id, "agent_id": agent, "joined_at": now} for agent in agents]
-    insert_many(session, models.coordination.RoomMember, rows)
+    insert_many(session, RoomMember, rows)
     return room_id
 
 
-def find_room(
+def get_room(
     session: Session, caller: Principal, room_id: bytes | None, action: ScopeAction
 ) -> Room:
     """Return the room if the caller may read or publish in it, as given. Raise NotFound if not."""
-    query = ROOMS.select(models.coordination.Room.project_id).where(
-        models.coordination.Room.tenant_id == caller.tenant_id
-    )
-    row = fetch_one(session, query.where(models.coordination.Room.room_id == room_id))
-    project = _accessible_projects(caller, action).get(row.project_id)
-    if project is None or not (
-        _has_tenant_scope(caller, action) or is_member(session, row.id, caller.id)
+    room = get_or_raise(session, select_rooms(caller.tenant_id).where(Room.room_id == room_id))
+    if room.project_id not in _accessible_projects(caller, action) or not (
+        _has_tenant_scope(caller, action) or is_member(session, room.id, caller.id)
     ):
         raise NotFound
-    return ROOMS.build(row, project=project)
+    return room
 
 
 def list_rooms(
@@ -113,30 +87,20 @@ def list_rooms(
     """Return a page of the rooms that the caller may read, oldest first."""
     list_key = ("rooms", caller.public_id)
     projects = _accessible_projects(caller, ScopeAction.READ)
-    query = ROOMS.select(models.coordination.Room.project_id).where(
-        models.coordination.Room.tenant_id == caller.tenant_id,
-        models.coordination.Room.project_id.in_(sorted(projects)),
-    )
+    query = select_rooms(caller.tenant_id).where(Room.project_id.in_(sorted(projects)))
     if not _has_tenant_scope(caller, ScopeAction.READ):
         query = query.join(
-            models.coordination.RoomMember,
-            models.coordination.RoomMember.room_id == models.coordination.Room.room_id,
-        ).where(models.coordination.RoomMember.agent_id == caller.id)
-    page = fetch_page(
-        session, query, list_key, by=models.coordination.Room.room_id, limit=limit, token=token
-    )
-    return page.map(lambda row: ROOMS.build(row, project=projects[row.project_id]))
+            RoomMember,
+            RoomMember.room_id == Room.room_id,
+        ).where(RoomMember.agent_id == caller.id)
+    page = fetch_page(session, query, list_key, by=Room.room_id, limit=limit, token=token)
+    return page.map(lambda row: row[0])
 
 
 def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:
     """Return the room's members in the order in which they joined."""
-    query = _MEMBERS.select().where(models.coordination.RoomMember.room_id == room_id)
-    return _MEMBERS.all(
-        session,
-        query.order_by(
-            models.coordination.RoomMember.joined_at, models.coordination.RoomMember.agent_id
-        ),
-    )
+    query = select(RoomMember).where(RoomMember.room_id == room_id)
+    return list(session.scalars(query.order_by(RoomMember.joined_at, RoomMember.agent_id)))
 
 
 def member_ids(session: Session, room_id: bytes) -> list[bytes]:
@@ -152,25 +116,21 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
         RecipientRefused: The agent cannot receive events in the project.
         ValidationFailed: The room already has MAX_MEMBERS members.
     """
-    found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
+    found = get_room(session, caller, room_id, ScopeAction.PUBLISH)
     _check_members(session, caller, found.project.slug, [agent_id])
     # Lock the room row, so that concurrent requests cannot exceed the member limit.
     _lock_room(session, found.id)
     if is_member(session, found.id, agent_id):
         return found
-    count_query = select(func.count()).where(models.coordination.RoomMember.room_id == found.id)
+    count_query = select(func.count()).where(RoomMember.room_id == found.id)
     if session.execute(count_query).scalar_one() >= MAX_MEMBERS:
         raise ValidationFailed.at(
             "", f"The room has reached the limit of {MAX_MEMBERS} members. Remove a member first."
         )
     joined = {"room_id": found.id, "agent_id": agent_id, "joined_at": database_now(session)}
     with retry_on_duplicate():
-        session.execute(insert(models.coordination.RoomMember), joined)
-    session.execute(
-        update(models.coordination.Room)
-        .where(models.coordination.Room.room_id == found.id)
-        .values(empty_since=None)
-    )
+        session.execute(insert(RoomMember), joined)
+    session.execute(update(Room).where(Room.room_id == found.id).values(empty_since=None))
     return found
 
 
@@ -178,15 +138,15 @@ def remove_member(
     session: Session, caller: Principal, room_id: bytes | None, agent_id: bytes
 ) -> Room:
     """Remove an agent from a room, if it is a member. It receives no further posts."""
-    found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
+    found = get_room(session, caller, room_id, ScopeAction.PUBLISH)
     _lock_room(session, found.id)
     removed = change_rows(
         session,
-        delete(models.coordination.RoomMember).filter_by(room_id=found.id, agent_id=agent_id),
+        delete(RoomMember).where(RoomMember.room_id == found.id, RoomMember.agent_id == agent_id),
     )
     if removed and not member_ids(session, found.id):
-        empty = update(models.coordination.Room).values(empty_since=database_now(session))
-        session.execute(empty.where(models.coordination.Room.room_id == found.id))
+        empty = update(Room).values(empty_since=database_now(session))
+        session.execute(empty.where(Room.room_id == found.id))
     return found
 
 
@@ -197,16 +157,16 @@ def prune_rooms(session: Session) -> int:
         The number of deleted rooms.
     """
     cutoff = retention_cutoff(session)
-    posts = select(RoomPost.number).where(RoomPost.room_id == models.coordination.Room.room_id)
+    posts = select(RoomPost.number).where(RoomPost.room_id == Room.room_id)
     abandoned = (
-        models.coordination.Room.empty_since < cutoff,
-        not_suspended(models.coordination.Room),
+        Room.empty_since < cutoff,
+        not_suspended(Room),
         ~posts.exists(),
     )
     ids = session.scalars(
-        select(models.coordination.Room.room_id)
+        select(Room.room_id)
         .where(*abandoned)
-        .order_by(models.coordination.Room.empty_since)
+        .order_by(Room.empty_since)
         .limit(100)
         .with_for_update(skip_locked=True)
     ).all()
@@ -215,25 +175,21 @@ def prune_rooms(session: Session) -> int:
     # Check again, because a post may have been committed just before the rooms were locked.
     return change_rows(
         session,
-        delete(models.coordination.Room).where(
-            models.coordination.Room.room_id.in_(ids), *abandoned
-        ),
+        delete(Room).where(Room.room_id.in_(ids), *abandoned),
     )
 
 
 def _lock_room(session: Session, room_id: bytes) -> None:
     fetch_one(
         session,
-        select(models.coordination.Room.room_id)
-        .where(models.coordination.Room.room_id == room_id)
-        .with_for_update(),
+        select(Room.room_id).where(Room.room_id == room_id).with_for_update(),
     )
 
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
     """Return whether the agent is a member of the room."""
-    query = select(models.coordination.RoomMember.agent_id).filter_by(
-        room_id=room_id, agent_id=agent_id
+    query = select(RoomMember.agent_id).where(
+        RoomMember.room_id == room_id, RoomMember.agent_id == agent_id
     )
     return session.execute(query).first() is not None
 
@@ -254,9 +210,9 @@ def _empty_publication(project: str, recipients: Sequence[bytes]) -> Publication
 
 
 _MEMBER_IDS = (
-    select(models.coordination.RoomMember.agent_id)
-    .filter_by(room_id=bindparam("room"))
-    .order_by(models.coordination.RoomMember.agent_id)
+    select(RoomMember.agent_id)
+    .where(RoomMember.room_id == bindparam("room"))
+    .order_by(RoomMember.agent_id)
 )
 _TENANT_SCOPES = {
     ScopeAction.READ: TenantScope.EVENTS_READ,
@@ -268,7 +224,7 @@ def _has_tenant_scope(caller: Principal, action: ScopeAction) -> bool:
     return caller.has(_TENANT_SCOPES[action])
 
 
-def _accessible_projects(caller: Principal, action: ScopeAction) -> dict[bytes, Project]:
+def _accessible_projects(caller: Principal, action: ScopeAction) -> set[bytes]:
     has_all = _has_tenant_scope(caller, action)
     projects = caller.projects.values() if has_all else caller.allowed_projects(action)
-    return {project.id: project for project in projects}
+    return {project.id for project in projects}

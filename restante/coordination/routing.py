@@ -11,7 +11,6 @@ import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from enum import StrEnum
 from typing import Any, Protocol, assert_never
 
 from sqlalchemy import delete, func, insert, select
@@ -24,7 +23,7 @@ from restante.inbox.publishing.presence import get_recipient_presences
 from restante.inbox.publishing.recipients import get_inbox_limit
 from restante.inbox.reports import count_follow_ups
 from restante.models.accounts import Client, GrantedScope
-from restante.models.coordination import AssignmentRouting, AssignmentSticky
+from restante.models.coordination import AssignmentRouting, AssignmentSticky, RoutingPolicy
 from restante.models.inbox import Inbox, Presence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -80,7 +79,7 @@ class Candidate:
         }
 
 
-def find_candidates(
+def list_candidates(
     session: Session,
     tenant_id: bytes,
     slug: str,
@@ -205,14 +204,6 @@ def _capable(row: CandidateAgentRow, capability: str | None) -> bool:
     return capability is None or capability in json.loads(row.capabilities or "[]")
 
 
-class RoutingPolicy(StrEnum):
-    """The rule for choosing among several candidates."""
-
-    LEAST_LOADED = "least_loaded"
-    STICKY = "sticky"
-    IN_ORDER = "in_order"
-
-
 def choose_candidate(
     policy: RoutingPolicy, candidates: Sequence[Candidate], *, previous_agent: bytes | None = None
 ) -> tuple[Candidate | None, str]:
@@ -265,7 +256,7 @@ def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any
     """Return an assignment's routing decisions as the API represents them, oldest first."""
     rows = session.execute(
         select(AssignmentRouting.__table__)
-        .filter_by(assignment_id=assignment_id)
+        .where(AssignmentRouting.assignment_id == assignment_id)
         .order_by(AssignmentRouting.number)
     )
     return [
@@ -279,10 +270,10 @@ def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any
     ]
 
 
-def get_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
+def find_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
     """Return the agent that last had work with this sticky key, if any."""
-    query = select(AssignmentSticky.agent_id).filter_by(
-        project_id=project_id, sticky_hash=sticky_hash
+    query = select(AssignmentSticky.agent_id).where(
+        AssignmentSticky.project_id == project_id, AssignmentSticky.sticky_hash == sticky_hash
     )
     return session.scalar(query)
 
@@ -292,7 +283,9 @@ def set_sticky_agent(
 ) -> None:
     """Record the agent that now has the work with this sticky key."""
     session.execute(
-        delete(AssignmentSticky).filter_by(project_id=project_id, sticky_hash=sticky_hash)
+        delete(AssignmentSticky).where(
+            AssignmentSticky.project_id == project_id, AssignmentSticky.sticky_hash == sticky_hash
+        )
     )
     row = {
         "project_id": project_id,

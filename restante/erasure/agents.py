@@ -19,9 +19,9 @@ from sqlalchemy.orm import QueryableAttribute, Session
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
-from restante.bulk.jobs import BulkAction, JobState, insert_job
+from restante.bulk.jobs import insert_job
 from restante.bulk.runner import ScanProgress
-from restante.erasure.copies import find_orphaned_notices
+from restante.erasure.copies import load_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, PublicIdProperty, encode_id
@@ -31,7 +31,7 @@ from restante.inbox.reports import SERVER_PRODUCER
 from restante.models.a2a import A2ATask
 from restante.models.accounts import Client
 from restante.models.auth import Credential, DeviceAuthorization, Login
-from restante.models.bulk import BulkJob
+from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.models.callbacks import Callback, CallbackResponse, CallbackSecret
 from restante.models.coordination import Assignment, MemoryEntry, Room, RoomPost
 from restante.models.inbox import (
@@ -70,11 +70,11 @@ def start_agent_erasure(session: Session, admin: AdminCaller, public_id: str, re
             f"names an agent that is {agent.status}. Remove the agent first, then erase its data.",
         )
     job_id: bytes | None = session.scalar(
-        select(BulkJob.job_id).filter_by(
-            tenant_id=tenant_id,
-            agent_id=agent.id,
-            action=BulkAction.ERASE,
-            state=JobState.RUNNING,
+        select(BulkJob.job_id).where(
+            BulkJob.tenant_id == tenant_id,
+            BulkJob.agent_id == agent.id,
+            BulkJob.action == BulkAction.ERASE,
+            BulkJob.state == JobState.RUNNING,
         )
     )
     if job_id is None:
@@ -194,7 +194,7 @@ def _erase_received_events(batch: _Batch, after: str) -> str | None:
     event_ids = [event_id for _, event_id in events]
     erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
     for event_id in event_ids:  # A later step deletes all of this inbox's ordering keys.
-        statement = update(InboxEvent).filter_by(event_id=event_id)
+        statement = update(InboxEvent).where(InboxEvent.event_id == event_id)
         batch.session.execute(statement.values(key_hash=None))
     batch.erased = len(events)
     return events[-1][0] if events else None
@@ -229,7 +229,7 @@ def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -
     }
     targets = {id_: id_ for id_, producer in producers.items() if producer == batch.public_id}
     if notices := [id_ for id_, producer in producers.items() if producer == SERVER_PRODUCER["id"]]:
-        targets |= find_orphaned_notices(batch.session, notices, batch.public_id)
+        targets |= load_orphaned_notices(batch.session, notices, batch.public_id)
     chosen = [event for event in events if event[1] in targets][: batch.limit]
     erase(batch.session, batch.tenant_id, batch.actor, event_ids=[targets[i] for _, i in chosen])
     batch.erased = batch.found = len(chosen)
@@ -269,7 +269,7 @@ def _delete_schedules(batch: _Batch, after: str) -> str | None:
         if row.created_by == batch.public_id or {*load_template(row).recipients} == {
             batch.agent_id
         }:
-            batch.session.execute(delete(Schedule).filter_by(schedule_id=row.schedule_id))
+            batch.session.execute(delete(Schedule).where(Schedule.schedule_id == row.schedule_id))
     return _last_key(ids)
 
 
@@ -289,7 +289,7 @@ def _delete_posts(batch: _Batch, after: str) -> str | None:
     ).all()
     own = [post for post in posts if post.author == batch.public_id][: batch.limit]
     for post in own:
-        batch.session.execute(delete(RoomPost).filter_by(post_id=post.post_id))
+        batch.session.execute(delete(RoomPost).where(RoomPost.post_id == post.post_id))
     if len(own) == batch.limit:
         return f"{room_hex} {own[-1].number}"
     return f"{room_hex} {posts[-1].number}" if len(posts) == SCAN_SIZE else room_hex
@@ -321,10 +321,10 @@ def _erase_profile(batch: _Batch, _: str) -> None:
     """Erase the agent's description, its webhook addresses and the details of its logins."""
     agent_id = batch.agent_id
     for table, names in (
-        (Client.__table__, ("description", "capabilities")),
-        (Credential.__table__, ("description",)),
-        (Login.__table__, ("host", "user_agent", "address")),
-        (DeviceAuthorization.__table__, ("host", "user_agent", "address")),
+        (Client, ("description", "capabilities")),
+        (Credential, ("description",)),
+        (Login, ("host", "user_agent", "address")),
+        (DeviceAuthorization, ("host", "user_agent", "address")),
     ):
         statement = update(table).filter_by(principal_id=agent_id)
         batch.session.execute(statement.values(dict.fromkeys(names)))
@@ -333,13 +333,15 @@ def _erase_profile(batch: _Batch, _: str) -> None:
     )
     batch.session.execute(
         update(Callback)
-        .filter_by(agent_id=agent_id)
+        .where(Callback.agent_id == agent_id)
         .values(url=ERASED_URL, status="removed", **cleared)
     )
-    callback_ids = batch.session.scalars(select(Callback.callback_id).filter_by(agent_id=agent_id))
+    callback_ids = batch.session.scalars(
+        select(Callback.callback_id).where(Callback.agent_id == agent_id)
+    )
     for callback_id in callback_ids.all():
-        for table in (CallbackSecret.__table__, CallbackResponse.__table__):
-            batch.session.execute(delete(table).filter_by(callback_id=callback_id))
+        for model in (CallbackSecret, CallbackResponse):
+            batch.session.execute(delete(model).filter_by(callback_id=callback_id))
 
 
 def _last_key(keys: Sequence[bytes]) -> str | None:

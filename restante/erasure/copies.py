@@ -63,15 +63,15 @@ def lock_copies(
     Raises:
         RetryTransaction: An event was copied or moved before it was locked.
     """
-    found = _find_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
+    found = _load_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
     _lock(session, found)
-    current = _find_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
+    current = _load_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
     if current.locations() != found.locations():
         raise RetryTransaction
     return current
 
 
-def find_orphaned_notices(
+def load_orphaned_notices(
     session: Session, event_ids: Collection[bytes], recipient: str
 ) -> dict[bytes, bytes]:
     """Return those of these notices that are about a pruned event of an agent, with that event's id.
@@ -91,14 +91,14 @@ def find_orphaned_notices(
     for event_id, original_id in orphans.items():
         with suppress(NotFound):
             payload = rows.find_event(session, event_id).row.payload or session.scalar(
-                select(KeptPayload.payload).filter_by(event_id=event_id)
+                select(KeptPayload.payload).where(KeptPayload.event_id == event_id)
             )
             if payload and read_recipient(payload) == recipient:
                 found[event_id] = original_id
     return found
 
 
-def _find_copies(
+def _load_copies(
     session: Session,
     tenant_id: bytes,
     event_ids: Collection[bytes],
@@ -128,16 +128,16 @@ def _find_copies(
         corrections = [event_id for event_id, event in added.items() if not _is_notice(event)]
         wanted = _follow(session, EventCopy.event_id, corrections, EventCopy.original_id)
         wanted |= _add_notices(session, copies, new_ids)
-        wanted |= _find_questions(session, tenant_id, added.values())
+        wanted |= _load_questions(session, tenant_id, added.values())
         wanted |= timeline.list_questions(session, new_ids)
 
 
-def _find_questions(
+def _load_questions(
     session: Session, tenant_id: bytes, events: Collection[rows.LocatedEvent]
 ) -> set[bytes]:
     """Return the questions in which the listener of these events quotes a result or a tool call."""
     askers = {encode_id(Prefix.EVENT, e.event_id): e.recipient_id for e in events}
-    query = select(EventCorrelation.event_id).filter_by(tenant_id=tenant_id)
+    query = select(EventCorrelation.event_id).where(EventCorrelation.tenant_id == tenant_id)
     query = query.where(EventCorrelation.correlation_hash.in_(sorted(map(hash_key, askers))))
     correlated_ids = session.scalars(query).all()
     return {

@@ -19,7 +19,7 @@ from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, lock_task
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
-from restante.coordination.assignments import OPEN_STATES, AssignmentState
+from restante.coordination.assignments import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.ids import Prefix, decode_id, encode_id
@@ -42,7 +42,7 @@ from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status, Trigger, e
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.models.callbacks import CallbackResponse
-from restante.models.coordination import Assignment
+from restante.models.coordination import Assignment, AssignmentState
 from restante.models.inbox import (
     ArchivedEvent,
     EventContent,
@@ -128,10 +128,10 @@ def erase(
     for event_id in erased:
         _erase_event(session, tenant_id, copies.events[event_id], actor)
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
-        statement = update(Inbox).filter_by(recipient_id=recipient_id)
+        statement = update(Inbox).where(Inbox.recipient_id == recipient_id)
         session.execute(statement.values(erasures=Inbox.erasures + 1))
         # The reason of an outage can quote any event of the inbox.
-        statement = update(InboxOutage).filter_by(recipient_id=recipient_id)
+        statement = update(InboxOutage).where(InboxOutage.recipient_id == recipient_id)
         session.execute(statement.values(reason=None))
     return erased
 
@@ -140,7 +140,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
     event_id = event.event_id
     _erase_content(session, event, payload=None)
     asks.erase_question(session, event)
-    session.execute(delete(Answer).filter_by(event_id=event_id))
+    session.execute(delete(Answer).where(Answer.event_id == event_id))
     if event.state not in FINAL_STATES:
         locked = locks.lock_by_id(session, [event_id])
         transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
@@ -153,7 +153,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
             rows.primary_key(event.row),
         )
     lapses.delete_lapses(session, [event_id])
-    session.execute(delete(EventFailure).filter_by(event_id=event_id))
+    session.execute(delete(EventFailure).where(EventFailure.event_id == event_id))
     _erase_amendments(session, tenant_id, event_id)
     if not timeline.is_erased(session, event_id):
         generation = getattr(event.row, "claim_generation", 0)
@@ -172,7 +172,7 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
     signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
     session.execute(
         update(EventFailure)
-        .filter_by(event_id=notice.event_id)
+        .where(EventFailure.event_id == notice.event_id)
         .values(
             code=ERASED, message=_ERASED_FAILURE.message, failure_signature=signature, trace=None
         )
@@ -189,23 +189,24 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
     values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
     if event.table == "scheduled_event":
         values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
-        statement = update(ScheduledEvent).filter_by(event_id=event_id)
+        statement = update(ScheduledEvent).where(ScheduledEvent.event_id == event_id)
     else:
         values |= {"result": None, "progress": None}
         statement = (
-            update(ArchivedEvent).filter_by(event_id=event_id)
+            update(ArchivedEvent).where(ArchivedEvent.event_id == event_id)
             if event.table == "archived_event"
-            else update(EventContent).filter_by(
-                recipient_id=event.recipient_id, sequence_number=event.sequence_number
+            else update(EventContent).where(
+                EventContent.recipient_id == event.recipient_id,
+                EventContent.sequence_number == event.sequence_number,
             )
         )
     if event.table == "agent_inbox":
         values |= {"question": None, "answer": None}
     session.execute(statement.values(values))
-    session.execute(delete(KeptPayload).filter_by(event_id=event_id))
-    session.execute(delete(EventRun).filter_by(event_id=event_id))
-    session.execute(delete(CallbackResponse).filter_by(event_id=event_id))
-    session.execute(delete(EventCorrelation).filter_by(event_id=event_id))
+    session.execute(delete(KeptPayload).where(KeptPayload.event_id == event_id))
+    session.execute(delete(EventRun).where(EventRun.event_id == event_id))
+    session.execute(delete(CallbackResponse).where(CallbackResponse.event_id == event_id))
+    session.execute(delete(EventCorrelation).where(EventCorrelation.event_id == event_id))
     session.execute(
         update(EventHistory)
         .where(
@@ -214,7 +215,9 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
         )
         .values(reason=_QUESTION_ID, consumer=None)
     )
-    session.execute(update(EventHistory).filter_by(event_id=event_id).values(reference=None))
+    session.execute(
+        update(EventHistory).where(EventHistory.event_id == event_id).values(reference=None)
+    )
 
 
 def _erase_envelope(stored: bytes) -> bytes:
@@ -238,7 +241,9 @@ def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> No
         or_(in_job.exists(), BulkJob.done + BulkJob.skipped > 0),
     )
     for job_id in session.scalars(jobs).all():
-        session.execute(update(BulkJob).filter_by(job_id=job_id).values(amended_payload=None))
+        session.execute(
+            update(BulkJob).where(BulkJob.job_id == job_id).values(amended_payload=None)
+        )
     public_id = encode_id(Prefix.EVENT, event_id)
     drafts = select(FormDraft.draft_id).where(
         or_(
@@ -247,7 +252,7 @@ def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> No
         )
     )
     for draft_id in session.scalars(drafts).all():
-        session.execute(delete(FormDraft).filter_by(draft_id=draft_id))
+        session.execute(delete(FormDraft).where(FormDraft.draft_id == draft_id))
 
 
 def _erase_assignment(session: Session, assignment_id: bytes) -> None:
@@ -257,7 +262,7 @@ def _erase_assignment(session: Session, assignment_id: bytes) -> None:
         return
     session.execute(
         update(Assignment)
-        .filter_by(assignment_id=assignment_id)
+        .where(Assignment.assignment_id == assignment_id)
         .values(
             envelope=_erase_envelope(row.envelope),
             payload=b"",
@@ -280,12 +285,12 @@ def _erase_task(session: Session, task_id: bytes) -> None:
         writer.set_status(TaskState.CANCELED)
         writer.save()
     context_id = encode_id(Prefix.CONTEXT, task_id)
-    session.execute(update(A2AMessage).filter_by(task_id=task_id).values(is_open=False))
+    session.execute(update(A2AMessage).where(A2AMessage.task_id == task_id).values(is_open=False))
     in_task = A2AEntry.task_id == task_id
     session.execute(delete(A2AEntry).where(in_task, A2AEntry.kind != EntryKind.STATUS.value))
     session.execute(update(A2AEntry).where(in_task).values(body=None))
     session.execute(
         update(A2ATask)
-        .filter_by(task_id=task_id)
+        .where(A2ATask.task_id == task_id)
         .values(context_id=context_id.encode(), context_hash=hash_key(context_id), stored_bytes=0)
     )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
+from enum import StrEnum
 
 from sqlalchemy import (
     CheckConstraint,
@@ -11,27 +13,101 @@ from sqlalchemy import (
     String,
     Text,
 )
-from sqlalchemy.orm import Mapped, mapped_column
+from sqlalchemy.orm import Mapped, mapped_column, relationship
 
-from restante.models.base import Model
-from restante.models.types import Blob, Hash, Id, Number, ascii_text
+from restante.ids import Prefix
+from restante.models.accounts import Client
+from restante.models.base import Model, Resource
+from restante.models.types import Blob, Hash, Id, Number, ascii_text, enum_text, json_list, not_null
 
 
-class Callback(Model):
+class CallbackStatus(StrEnum):
+    """A callback's status. Only an active callback receives anything other than challenges."""
+
+    CHALLENGE_FAILED = "challenge_failed"  # Also the status before the first challenge passes.
+    PENDING_APPROVAL = "pending_approval"
+    ACTIVE = "active"
+    SUSPENDED = "suspended"
+    REJECTED = "rejected"
+    REMOVED = "removed"
+
+
+class CallbackMode(StrEnum):
+    """Whether a callback is only notified that events are waiting, or receives the events."""
+
+    NOTIFY = "notify"
+    DELIVER = "deliver"
+
+
+class AddressClass(StrEnum):
+    """The kind of IP address that answered a challenge. The address itself is not disclosed."""
+
+    PUBLIC_IPV4 = "public_ipv4"
+    PUBLIC_IPV6 = "public_ipv6"
+    ALLOWED = "allowed"  # Allowed by RESTANTE_EGRESS_ALLOW.
+
+
+class NetworkCause(StrEnum):
+    """Why a request got no response. It never names an address or the rule that blocked it."""
+
+    BLOCKED = "blocked"
+    LOOKUP = "lookup"
+    CONNECT = "connect"
+    TLS = "tls"
+    TIMEOUT = "timeout"
+    PROTOCOL = "protocol"
+
+
+class Circuit(StrEnum):
+    """The state of a callback's circuit breaker."""
+
+    CLOSED = "closed"  # Deliveries are sent normally.
+    OPEN = "open"  # A delivery failed. Nothing is sent until the backoff ends.
+    HALF_OPEN = "half_open"  # One delivery probes the receiver.
+
+
+class DeliveryOutcome(StrEnum):
+    """The outcome of a delivery."""
+
+    DELIVERED = "delivered"  # 2xx
+    ACCEPTED = "accepted"  # 202: the receiver settles the event later
+    GONE = "gone"  # 410: the callback is suspended
+    REFUSED = "refused"  # 400, 409, 413, 422: counts as a failed attempt of the event
+    FAILED = "failed"  # any other status, or no response: counts against the callback alone
+    BLOCKED = "blocked"  # the URL is not allowed any more
+
+    @property
+    def is_success(self) -> bool:
+        """Return whether the receiver responded with 2xx."""
+        return self in (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
+
+
+@dataclass(frozen=True, slots=True)
+class VerifiedEndpoint:
+    """The endpoint that passed the last challenge. `latency_ms` covers the whole request."""
+
+    address: AddressClass
+    certificate_names: tuple[str, ...]
+    certificate_expires_at: datetime | None
+    latency_ms: int
+
+
+class Callback(Resource):
     """One webhook endpoint of an agent, with its verification and delivery state."""
 
     __tablename__ = "restante_callback"
+    prefix = Prefix.CALLBACK
 
     callback_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     agent_id: Mapped[bytes] = mapped_column(Id)
     url: Mapped[str] = mapped_column(ascii_text(2048))
     """The normalised URL, exactly as it is called."""
-    mode: Mapped[str] = mapped_column(ascii_text(8))
-    projects: Mapped[str | None] = mapped_column(Text)
-    """A JSON list of project slugs. NULL means every project that the agent is granted."""
+    mode: Mapped[CallbackMode] = mapped_column(enum_text(CallbackMode, 8))
+    projects: Mapped[tuple[str, ...] | None] = mapped_column(json_list())
+    """Project slugs. NULL means every project that the agent is granted."""
     max_in_flight: Mapped[int]
-    status: Mapped[str] = mapped_column(ascii_text(20))
+    status: Mapped[CallbackStatus] = mapped_column(enum_text(CallbackStatus, 20))
     status_reason: Mapped[str | None] = mapped_column(String(500))
     """Why a member or the server set this status, if that needs an explanation."""
     created_at: Mapped[datetime]
@@ -43,36 +119,42 @@ class Callback(Model):
     """The deadline of that challenge, or NULL once it has ended."""
     challenge_reason: Mapped[str | None] = mapped_column(ascii_text(16))
     """Why the last challenge failed."""
-    challenge_cause: Mapped[str | None] = mapped_column(ascii_text(16))
-    """The kind of network failure behind `unreachable`. It is stored only after approval."""
+    challenge_cause: Mapped[NetworkCause | None] = mapped_column(enum_text(NetworkCause, 16))
+    """The kind of network failure behind `unreachable`. Only tenant admins may see it."""
     challenged_at: Mapped[datetime | None]
     """When a challenge last succeeded."""
-    challenge_failures: Mapped[int] = mapped_column(server_default="0")
+    challenge_failures: Mapped[int] = mapped_column(default=0, server_default="0")
     challenge_failing_since: Mapped[datetime | None]
     challenge_due_at: Mapped[datetime | None]
     """When an active callback is challenged again."""
-    challenge_address_class: Mapped[str | None] = mapped_column(ascii_text(16))
+    challenge_address_class: Mapped[AddressClass | None] = mapped_column(
+        enum_text(AddressClass, 16)
+    )
     """The next four columns describe the last successful challenge.
 
     The IP address itself is not stored.
     """
-    challenge_certificate_names: Mapped[str | None] = mapped_column(Text)
-    """A JSON list."""
+    challenge_certificate_names: Mapped[tuple[str, ...]] = mapped_column(
+        json_list(if_null=()), nullable=True, default=()
+    )
     challenge_certificate_expires_at: Mapped[datetime | None]
     challenge_latency_ms: Mapped[int | None]
     due_at: Mapped[datetime | None]
     """When a relay should next check for events to deliver."""
-    lease_generation: Mapped[int] = mapped_column(Number, server_default="0")
+    lease_generation: Mapped[int] = mapped_column(Number, default=0, server_default="0")
     """Increases whenever a relay leases the callback, which fences the previous relay."""
-    failures: Mapped[int] = mapped_column(server_default="0")
+    failures: Mapped[int] = mapped_column(default=0, server_default="0")
+    """The number of consecutive failed deliveries."""
     failing_since: Mapped[datetime | None]
-    rejections: Mapped[int] = mapped_column(server_default="0")
+    rejections: Mapped[int] = mapped_column(default=0, server_default="0")
     """The number of consecutive events that the receiver rejected. They do not open the circuit."""
     manual_limit_resets_at: Mapped[datetime | None]
     """The rate limit of test deliveries and manual retries: when its allowance is full again."""
-    circuit: Mapped[str] = mapped_column(ascii_text(10), server_default="closed")
+    circuit: Mapped[Circuit] = mapped_column(
+        enum_text(Circuit, 10), default=Circuit.CLOSED, server_default="closed"
+    )
     """The state of the circuit breaker."""
-    concurrency: Mapped[int] = mapped_column(server_default="1")
+    concurrency: Mapped[int] = mapped_column(default=1, server_default="1")
     """The number of parallel deliveries in the next batch."""
     last_duration_ms: Mapped[int | None]
     """The duration of the last delivery, successful or not."""
@@ -82,6 +164,13 @@ class Callback(Model):
     """In notify mode, the inbox cursor of the last notification."""
     removed_at: Mapped[datetime | None] = mapped_column(index=True)
     """Indexed for pruning."""
+
+    agent: Mapped[Client] = relationship(
+        primaryjoin="foreign(Callback.agent_id) == Client.principal_id",
+        viewonly=True,
+        lazy="raise",
+        innerjoin=True,
+    )
 
     __table_args__ = (
         CheckConstraint("mode IN ('notify', 'deliver')", name="mode"),
@@ -103,6 +192,34 @@ class Callback(Model):
         # Finds callbacks to challenge again.
         Index(None, "challenge_due_at"),
     )
+
+    @property
+    def is_approved(self) -> bool:
+        """Return whether an administrator has approved the current URL and not rejected it since."""
+        return self.status in (CallbackStatus.ACTIVE, CallbackStatus.SUSPENDED)
+
+    @property
+    def next_try_at(self) -> datetime | None:
+        """Return when the backoff ends, if the callback is active and its circuit is open."""
+        return self.due_at if self.circuit is Circuit.OPEN else None
+
+    @property
+    def endpoint(self) -> VerifiedEndpoint | None:
+        """Return the endpoint that passed the last challenge."""
+        if self.challenge_address_class is None:
+            return None
+        return VerifiedEndpoint(
+            self.challenge_address_class,
+            self.challenge_certificate_names,
+            self.challenge_certificate_expires_at,
+            not_null(self.challenge_latency_ms),
+        )
+
+    def reset_health(self) -> None:
+        """Clear the failures, and restart at one delivery at a time."""
+        self.failures = self.rejections = 0
+        self.failing_since = self.last_duration_ms = self.suspended_at = None
+        self.circuit, self.concurrency = Circuit.CLOSED, 1
 
 
 class CallbackSecret(Model):
@@ -157,27 +274,30 @@ class CallbackHost(Model):
     )
 
 
-class CallbackAttempt(Model):
+class CallbackAttempt(Resource):
     """One delivery attempt."""
 
     __tablename__ = "restante_callback_attempt"
+    prefix = Prefix.ATTEMPT
 
     attempt_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     callback_id: Mapped[bytes] = mapped_column(Id)
     event_id: Mapped[bytes | None] = mapped_column(Id)
     """NULL for a notification, which carries no event."""
     at: Mapped[datetime]
-    outcome: Mapped[str] = mapped_column(ascii_text(24))
+    outcome: Mapped[DeliveryOutcome] = mapped_column(enum_text(DeliveryOutcome, 24))
     status: Mapped[int | None]
     """The HTTP status, or NULL if there was no response."""
     duration_ms: Mapped[int]
     attempt: Mapped[int]
     next_at: Mapped[datetime | None]
     """When the next attempt is due."""
-    is_test: Mapped[bool] = mapped_column(server_default="0")
-    cause: Mapped[str | None] = mapped_column(ascii_text(16))
+    is_test: Mapped[bool] = mapped_column(default=False, server_default="0")
+    cause: Mapped[NetworkCause | None] = mapped_column(enum_text(NetworkCause, 16))
     """The kind of network failure, if there was no response."""
-    request_headers: Mapped[str | None] = mapped_column(Text)
+    request_headers: Mapped[str | None] = mapped_column(
+        Text, deferred=True, deferred_raiseload=True
+    )
     """A JSON object.
 
     The values of signatures and of headers that derive from the event are null.

@@ -7,6 +7,7 @@ store for each agent. A room has members and posts.
 from __future__ import annotations
 
 from datetime import datetime
+from enum import StrEnum
 
 from sqlalchemy import (
     CheckConstraint,
@@ -15,25 +16,46 @@ from sqlalchemy import (
     String,
     Text,
 )
-from sqlalchemy.orm import Mapped, mapped_column
+from sqlalchemy.orm import Mapped, mapped_column, relationship
 
-from restante.models.base import Model
-from restante.models.types import Blob, Hash, Id, Number, ascii_text
+from restante.ids import Prefix, encode_id
+from restante.models.accounts import Project
+from restante.models.base import Model, Resource
+from restante.models.types import Blob, Hash, Id, Number, ascii_text, enum_text, json_list
 
 
-class Assignment(Model):
+class AssignmentState(StrEnum):
+    """The state of an assignment. Redriving its event can still complete an unroutable one."""
+
+    ASSIGNED = "assigned"
+    COMPLETED = "completed"
+    UNROUTABLE = "unroutable"
+    CANCELLED = "cancelled"
+    EXPIRED = "expired"
+
+
+class RoutingPolicy(StrEnum):
+    """The rule for choosing among several candidates."""
+
+    LEAST_LOADED = "least_loaded"
+    STICKY = "sticky"
+    IN_ORDER = "in_order"
+
+
+class Assignment(Resource):
     """One assignment and its current routing state."""
 
     __tablename__ = "restante_assignment"
+    prefix = Prefix.ASSIGNMENT
 
     assignment_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     tenant_id: Mapped[bytes] = mapped_column(Id)
     project_id: Mapped[bytes] = mapped_column(Id)
-    state: Mapped[str] = mapped_column(ascii_text(16))
-    policy: Mapped[str] = mapped_column(ascii_text(16))
+    state: Mapped[AssignmentState] = mapped_column(enum_text(AssignmentState, 16))
+    policy: Mapped[RoutingPolicy] = mapped_column(enum_text(RoutingPolicy, 16))
     capability: Mapped[str | None] = mapped_column(ascii_text(128))
-    candidates: Mapped[str | None] = mapped_column(Text)
-    """A JSON list of agent ids in order of preference. NULL means any suitable agent."""
+    candidates: Mapped[tuple[str, ...] | None] = mapped_column(json_list())
+    """Hexadecimal agent ids in order of preference. NULL means any suitable agent."""
     sticky_hash: Mapped[bytes | None] = mapped_column(Hash)
     """The hash of the key that sends related work to the same agent."""
     max_candidates: Mapped[int]
@@ -64,6 +86,13 @@ class Assignment(Model):
     report: Mapped[str | None] = mapped_column(ascii_text(64))
     """The states, separated by spaces, for which the creator gets a delivery report."""
 
+    project: Mapped[Project] = relationship(
+        primaryjoin="foreign(Assignment.project_id) == Project.project_id",
+        viewonly=True,
+        lazy="raise",
+        innerjoin=True,
+    )
+
     __table_args__ = (
         CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
         # Finds assignments to reroute.
@@ -75,6 +104,16 @@ class Assignment(Model):
         # Finds an agent's open assignments.
         Index(None, "agent_id", "state"),
     )
+
+    @property
+    def agent_public_id(self) -> str | None:
+        """The `agt_…` id of the current or last agent, if any."""
+        return None if self.agent_id is None else encode_id(Prefix.AGENT, self.agent_id)
+
+    @property
+    def event_public_id(self) -> str | None:
+        """The `evt_…` id of the current or last event, if any."""
+        return None if self.event_id is None else encode_id(Prefix.EVENT, self.event_id)
 
 
 class AssignmentEvent(Model):
@@ -156,7 +195,7 @@ class MemoryEntry(Model):
 
     Revisions are never reused.
     """
-    value: Mapped[bytes | None] = mapped_column(Blob)
+    value: Mapped[bytes | None] = mapped_column(Blob, deferred=True, deferred_raiseload=True)
     """The JSON exactly as it was received.
 
     SQL NULL marks a tombstone and differs from JSON null.
@@ -165,6 +204,13 @@ class MemoryEntry(Model):
     updated_at: Mapped[datetime]
     deleted_at: Mapped[datetime | None]
     writer: Mapped[str] = mapped_column(ascii_text(64))
+
+    project: Mapped[Project] = relationship(
+        primaryjoin="foreign(MemoryEntry.project_id) == Project.project_id",
+        viewonly=True,
+        lazy="raise",
+        innerjoin=True,
+    )
 
     __table_args__ = (
         CheckConstraint(
@@ -179,10 +225,11 @@ class MemoryEntry(Model):
     )
 
 
-class Room(Model):
+class Room(Resource):
     """One room. Writers lock this row to number their posts."""
 
     __tablename__ = "restante_room"
+    prefix = Prefix.ROOM
 
     room_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
@@ -192,12 +239,14 @@ class Room(Model):
     name: Mapped[str] = mapped_column(String(190))
     created_by: Mapped[str] = mapped_column(ascii_text(64))
     created_at: Mapped[datetime]
-    last_number: Mapped[int] = mapped_column(Number, server_default="0")
+    last_number: Mapped[int] = mapped_column(Number, default=0, server_default="0")
     """The number of the latest post."""
     skips: Mapped[str | None] = mapped_column(Text)
     """The numbers that restores have skipped. See restante/storage/numbering.py."""
     empty_since: Mapped[datetime | None] = mapped_column(index=True)
     """Since when the room has had no members. Indexed for pruning."""
+
+    project: Mapped[Project] = relationship(lazy="raise", innerjoin=True)
 
     __table_args__ = (
         # Lists a tenant's rooms.

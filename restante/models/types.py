@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from enum import StrEnum
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from sqlalchemy import (
@@ -110,7 +111,8 @@ def enum_text(enum: type[StrEnum], length: int) -> TypeEngine[StrEnum]:
 
 def json_list(*, if_null: tuple[()] | None = None) -> TypeEngine[tuple[Any, ...]]:
     """Return the type of a JSON array. It is a tuple, because SQLAlchemy misses changes in place."""
-    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), json.dumps, if_null)
+    dump = partial(json.dumps, ensure_ascii=False)  # Escapes could overflow the column.
+    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), dump, if_null)
 
 
 def as_stored(column: ColumnElement[Any] | QueryableAttribute[Any]) -> ColumnElement[Any]:

@@ -61,7 +61,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Client.claim_hour_ends_at: HOUR.total_seconds(),
     BulkJob.created_at: 0,
     BulkJob.resumed_at: 0,
-    BulkJob.due_at: BulkJob.stagger_ms / 1000 * BulkJob.total,
+    BulkJob.due_at: 0,
 }
 """How far in the future each time can be with a correct clock, as a number or an SQL expression."""
 

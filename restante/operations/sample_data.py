@@ -18,7 +18,6 @@ from restante.accounts.members import AdminCaller, Member
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.callbacks.approval import ChallengeResult, record_challenge
-from restante.callbacks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
 from restante.callbacks.challenge import ChallengeFailure
 from restante.callbacks.registration import CallbackConfig, register
 from restante.callbacks.secrets import CallbackSecrets
@@ -30,6 +29,7 @@ from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Release, settle_one
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
 from restante.models.types import not_null
 from restante.notifications.presence import write_presence
 from restante.permissions.principal import Principal, PrincipalKind

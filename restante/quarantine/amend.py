@@ -61,7 +61,7 @@ def amend(
         AssignmentNotAmendable: The event belongs to an assignment.
         RestanteError: Any error that `redrive.redrive` raises.
     """
-    found = redrive.find_quarantined(session, tenant_id, event_id)
+    found = redrive.get_quarantined(session, tenant_id, event_id)
     # lock order: the inbox row, then the key, then the event
     inbox = lock_inboxes(session, [found.recipient_id])[found.recipient_id]
     locked = redrive.lock_quarantined(session, found)
@@ -166,7 +166,9 @@ def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
     """Return the envelope's `producer` field. Agents never see a member's name."""
     name: str | None = "member"
     if by.kind is ActorKind.SERVICE:
-        query = select(Client.name).filter_by(principal_id=decode_id(Prefix.SERVICE, by.id or ""))
+        query = select(Client.name).where(
+            Client.principal_id == decode_id(Prefix.SERVICE, by.id or "")
+        )
         name = session.scalar(query)
     return {"kind": by.kind, "id": by.id, "name": name or by.id, "signed": False}
 

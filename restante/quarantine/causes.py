@@ -117,7 +117,7 @@ def mark_variants(
     return [replace(c, has_variants=c.count > 1 and has_variants(c)) for c in causes]
 
 
-def find_differences(causes: Sequence[FailureCause]) -> dict[str, str]:
+def describe_differences(causes: Sequence[FailureCause]) -> dict[str, str]:
     """Return, by signature, the text that tells apart causes whose summaries start alike.
 
     The text is empty if only their stack traces differ.

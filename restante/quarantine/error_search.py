@@ -28,7 +28,9 @@ class ErrorMatch(NamedTuple):
     is_quarantined: bool
 
 
-def find_errors(session: Session, admin: AdminCaller, text: str, *, limit: int) -> list[ErrorMatch]:
+def search_errors(
+    session: Session, admin: AdminCaller, text: str, *, limit: int
+) -> list[ErrorMatch]:
     """Return up to `limit` causes whose code or message contains `text`, ignoring case.
 
     It searches the latest error of every cause in the quarantine. Messages of one cause differ in

@@ -61,7 +61,7 @@ def redrive(
         LaterSettled: Later events of the ordering key are settled, and `force` is false.
         BeyondDedupHorizon: The agent may have forgotten the event, and `force` is false.
     """
-    found = find_quarantined(session, tenant_id, event_id)
+    found = get_quarantined(session, tenant_id, event_id)
     # Lock order: the inbox row (for its pending count), the ordering key, then the event.
     lock_inboxes(session, [found.recipient_id])
     locked = lock_quarantined(session, found)
@@ -79,14 +79,14 @@ def discard(
     session: Session, tenant_id: bytes, event_id: bytes, *, actor: str, reason: str
 ) -> None:
     """Cancel a quarantined event. Its payload is kept until the event is archived."""
-    found = find_quarantined(session, tenant_id, event_id)
+    found = get_quarantined(session, tenant_id, event_id)
     locked = lock_quarantined(session, found)
     transitions.apply_trigger(session, locked, Trigger.DISCARD, note=reason, actor=actor)
 
 
 def is_removed(session: Session, agent_id: bytes) -> bool:
     """Return whether an agent was removed."""
-    return session.scalar(select(Client.status).filter_by(principal_id=agent_id)) == "removed"
+    return session.scalar(select(Client.status).where(Client.principal_id == agent_id)) == "removed"
 
 
 def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
@@ -116,7 +116,7 @@ def _count_settled_after(session: Session, key: ordering.OrderingKey, position: 
     return count_positions(position, key.ordering_sequence) - session.execute(query).scalar_one()
 
 
-def find_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:
+def get_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:
     """Locate a tenant's event. Raise NotFound, or NotQuarantined if it is not in an inbox."""
     found = rows.find_tenant_event(session, tenant_id, event_id)
     if found.table != "agent_inbox":
@@ -132,6 +132,7 @@ def lock_quarantined(session: Session, found: rows.LocatedEvent) -> locks.Locked
     return locked
 
 
-_UPDATE_CONTENT = update(EventContent).filter_by(
-    recipient_id=bindparam("recipient"), sequence_number=bindparam("number")
+_UPDATE_CONTENT = update(EventContent).where(
+    EventContent.recipient_id == bindparam("recipient"),
+    EventContent.sequence_number == bindparam("number"),
 )

@@ -83,7 +83,9 @@ def republish(
         now=now,
     )
     session.execute(
-        update(ArchivedEvent).filter_by(event_id=found.event_id).values(republished_as=copy_id)
+        update(ArchivedEvent)
+        .where(ArchivedEvent.event_id == found.event_id)
+        .values(republished_as=copy_id)
     )
     old_id, new_public_id = (
         encode_id(Prefix.EVENT, found.event_id),

@@ -139,7 +139,7 @@ class FailureFilter:
 
 
 @dataclass(frozen=True, slots=True)
-class TriageSelection:
+class BulkSelection:
     """The events selected for a job. `late`, `forgotten` and `assigned` exclude `removed`.
 
     Attributes:
@@ -177,7 +177,7 @@ class TriageSelection:
 
 def select_by_filter(
     session: Session, tenant_id: bytes, filters: FailureFilter, *, to_run: bool
-) -> TriageSelection:
+) -> BulkSelection:
     """Select up to MAX_JOB_EVENTS of the tenant's quarantined events that match the filter.
 
     If `to_run` is true, the events will run again, so superseded events are excluded.
@@ -193,7 +193,7 @@ def select_by_filter(
 
 def select_by_ids(
     session: Session, tenant_id: bytes, ids: Sequence[bytes | None], *, to_run: bool
-) -> TriageSelection:
+) -> BulkSelection:
     """Select exactly these events.
 
     Raises:
@@ -255,7 +255,7 @@ def _select_quarantined(tenant_id: bytes) -> AnySelect:
 
 def _build_selection(
     session: Session, rows: Sequence[SelectedEventRow], *, to_run: bool, capped: bool = False
-) -> TriageSelection:
+) -> BulkSelection:
     removed = frozenset(r.event_id for r in rows if to_run and r.agent_status == "removed")
     by_project: dict[tuple[bytes, bytes], list[SelectedEventRow]] = defaultdict(list)
     for row in rows:
@@ -265,8 +265,8 @@ def _build_selection(
     for events in by_project.values():
         horizon = Numbering(events[0].head, events[0].skips).step_back(DEDUP_HORIZON)
         forgotten.update([row.event_id for row in events if row.sequence_number < horizon])
-        late |= _find_late_events(session, events)
-    return TriageSelection(
+        late |= _load_late_events(session, events)
+    return BulkSelection(
         [r.event_id for r in rows],
         frozenset(late) - removed,
         frozenset(forgotten) - removed,
@@ -278,7 +278,7 @@ def _build_selection(
     )
 
 
-def _find_late_events(session: Session, events: Sequence[SelectedEventRow]) -> set[bytes]:
+def _load_late_events(session: Session, events: Sequence[SelectedEventRow]) -> set[bytes]:
     """Return those events of one inbox and project that have later settled events."""
     followed = [row for row in events if row.last_position not in (None, row.ordering_sequence)]
     hashes = sorted({not_null(row.key_hash) for row in followed})

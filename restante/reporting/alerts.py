@@ -20,7 +20,6 @@ from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import EndingLogin, list_ending_logins
-from restante.bulk.jobs import TriageJob
 from restante.bulk.remaining import list_stopped_jobs
 from restante.callbacks import callbacks
 from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
@@ -31,7 +30,10 @@ from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.stuck_events import StuckEvent, list_stuck_events
 from restante.lifecycle import ClaimEnd, Status
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import EventFailure, InboxEvent, InboxOutage, LeaseEntry, TimerEntry
+from restante.models.schedules import Schedule
 from restante.models.stats import Sample
 from restante.models.types import not_null
 from restante.permissions.roles import Permission, role_allows
@@ -42,7 +44,7 @@ from restante.reporting.stats.depths import InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.waits import Wait, WaitReason, list_waits
-from restante.schedules.manage import Schedule, list_self_paused
+from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
@@ -229,11 +231,11 @@ class Alerts:
     refusing_sources: Sequence[RefusingSource]
     paused_schedules: Sequence[Schedule]
     webhooks: UnhealthyCallbacks
-    stopped_jobs: Sequence[TriageJob]
+    stopped_jobs: Sequence[BulkJob]
     growth: Mapping[str, int]
     unroutable: int
-    suspended: Sequence[callbacks.Callback]
-    to_approve: Sequence[callbacks.Callback]
+    suspended: Sequence[Callback]
+    to_approve: Sequence[Callback]
     depths: Sequence[InboxDepth]
 
     @property
@@ -299,8 +301,8 @@ def load_alerts(
         stopped_jobs=list_stopped_jobs(session, admin, limit=MAX_STOPPED_JOBS),
         growth=find_growing_inboxes(session, overviews),
         unroutable=count_unroutable(session, admin) if unroutable is None else unroutable,
-        suspended=review(status=callbacks.Status.SUSPENDED).items,
-        to_approve=review(status=callbacks.Status.PENDING_APPROVAL).items if can_approve else (),
+        suspended=review(status=CallbackStatus.SUSPENDED).items,
+        to_approve=review(status=CallbackStatus.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,
     )
 

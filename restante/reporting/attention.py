@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from restante.callbacks.callbacks import Callback
 from restante.ids import Prefix, encode_id
+from restante.models.callbacks import Callback
 from restante.reporting.alerts import Alerts
 from restante.reporting.urgency import Urgency
 

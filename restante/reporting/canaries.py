@@ -9,13 +9,13 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
-from restante.bulk.jobs import TriageJob
 from restante.bulk.runner import CANARY_TIMEOUT
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
+from restante.models.bulk import BulkJob
 from restante.models.inbox import EventFailure
 from restante.reporting.inboxes import InboxOverview, read_inbox
 from restante.storage.clock import database_now
@@ -38,7 +38,7 @@ class Canary:
     error: str | None
 
 
-def load_canary(session: Session, admin: AdminCaller, job: TriageJob) -> Canary | None:
+def load_canary(session: Session, admin: AdminCaller, job: BulkJob) -> Canary | None:
     """Return the job's test event, or None if it has not sent one or the event was deleted."""
     try:
         event = rows.find_tenant_event(

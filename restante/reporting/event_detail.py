@@ -27,8 +27,8 @@ from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
+from restante.models.sources import Scheme
 from restante.permissions.roles import Permission
-from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
 
 

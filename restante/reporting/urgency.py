@@ -13,12 +13,11 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.members import AdminCaller
-from restante.coordination.assignments import AssignmentState
 from restante.inbox.failures import LEASE_EXPIRED
 from restante.inbox.outages import LONG_OUTAGE
 from restante.inbox.stuck_events import StuckEvent
 from restante.lifecycle import ENDED_STATES, Status
-from restante.models.coordination import Assignment
+from restante.models.coordination import Assignment, AssignmentState
 from restante.models.inbox import EventFailure, InboxEvent, Presence
 from restante.models.types import not_null
 from restante.quarantine.causes import FailureCause

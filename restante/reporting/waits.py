@@ -27,7 +27,7 @@ from restante.inbox.publishing.receipts import Receipt, get_receipt
 from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
 from restante.inbox.timers import run_due
 from restante.lifecycle import PENDING_STATES, State, Status, awaits_answer, effective_state
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
@@ -63,7 +63,7 @@ class InboxFacts:
     summary: InboxSummary
     has_outage: bool
     project_ids: set[bytes]
-    callbacks: dict[bytes, callbacks.Callback] = field(default_factory=dict)
+    callbacks: dict[bytes, Callback] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -180,17 +180,17 @@ def _add_callbacks(session: Session, facts: Mapping[bytes, InboxFacts]) -> None:
     query = callbacks.select_callbacks().where(
         Callback.agent_id.in_(list(facts)), Callback.status.not_in(("rejected", "removed"))
     )
-    hooks = sorted(map(callbacks.CALLBACKS.build, session.execute(query)), key=_is_working)
+    hooks = sorted(session.scalars(query), key=_is_working)
     permissions = load_delivery_permissions(session, {hook.agent_id for hook in hooks})
     for hook in [hook for hook in hooks if hook.agent_id in permissions]:
         for project in permissions[hook.agent_id].projects(hook.mode, hook.projects):
             facts[hook.agent_id].callbacks[project.id] = hook
-            if hook.mode is callbacks.CallbackMode.DELIVER:  # The server claims for it.
+            if hook.mode is CallbackMode.DELIVER:  # The server claims for it.
                 facts[hook.agent_id].project_ids.add(project.id)
 
 
-def _is_working(hook: callbacks.Callback) -> bool:
-    return hook.status is callbacks.Status.ACTIVE and not hook.failures
+def _is_working(hook: Callback) -> bool:
+    return hook.status is CallbackStatus.ACTIVE and not hook.failures
 
 
 _EVENT, _ENTRY = InboxEvent, QueueEntry

@@ -102,7 +102,7 @@ class Recurrence:
                 break
             instants = _list_instants(wall_time, zone)
             if not follows_clock:
-                instants = instants[:1] or [_find_jump(wall_time, zone)]
+                instants = instants[:1] or [_locate_jump(wall_time, zone)]
             if later := [instant for instant in instants if instant > after]:
                 return later[0]
         return None
@@ -167,7 +167,7 @@ def _list_instants(wall_time: datetime, zone: ZoneInfo) -> list[datetime]:
     return [] if first > second else sorted({first, second})
 
 
-def _find_jump(skipped: datetime, zone: ZoneInfo) -> datetime:
+def _locate_jump(skipped: datetime, zone: ZoneInfo) -> datetime:
     """Return the UTC time at which the clock jumps over a skipped wall-clock time."""
     while not (instants := _list_instants(skipped, zone)):
         skipped += timedelta(minutes=1)

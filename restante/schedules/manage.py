@@ -10,14 +10,13 @@ publish in the project. All other callers get NotFound.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import Select, select
+from sqlalchemy.orm import Session, contains_eager
+from sqlalchemy.orm.attributes import set_attribute
 
-from restante import models
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
@@ -27,20 +26,20 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
-from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.members import build_producer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
 from restante.models.accounts import Project
-from restante.models.types import AnySelect
+from restante.models.schedules import Schedule
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.schedules.cron import Recurrence, parse_recurrence
-from restante.schedules.template import dump_template, load_template
+from restante.schedules.cron import parse_recurrence
+from restante.schedules.template import load_template, store_template
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows, fetch_one
+from restante.storage.loading import fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.transaction import retry_on_duplicate
 
@@ -49,56 +48,6 @@ Caller = Principal | AdminCaller
 _NOT_VISIBLE = (
     "You have no schedule with this ID. Only its creator can see a schedule, with a token for the "
     "schedule's project. The console lists all of a tenant's schedules."
-)
-
-
-@dataclass(frozen=True, slots=True)
-class Schedule:
-    """A schedule without its publication. All times are naive UTC.
-
-    Attributes:
-        project: The project's slug.
-        created_by: The public id of the agent, service or member that sends the events.
-        next_at: The earliest occurrence that is not published yet, or None while paused.
-        due_at: When the server next tries to publish that occurrence.
-        paused_reason: Why the schedule paused itself. It is None if a caller paused it.
-        delayed_reason: Why the occurrence at `next_at` could not be published yet.
-    """
-
-    id: bytes
-    name: str
-    cron: str
-    timezone: str
-    coalesce: bool
-    project: str
-    event_type: str
-    created_by: str
-    created_at: datetime
-    next_at: datetime | None
-    due_at: datetime | None
-    last_published_at: datetime | None
-    paused_reason: str | None
-    delayed_reason: str | None
-
-    public_id = PublicIdProperty(Prefix.SCHEDULE)
-
-    @property
-    def paused(self) -> bool:
-        """Whether the schedule is paused."""
-        return self.next_at is None
-
-    def list_next_occurrences(self, count: int) -> list[datetime]:
-        """Return up to `count` occurrences, starting with `next_at`. A paused schedule has none."""
-        if self.next_at is None:
-            return []
-        return Recurrence(self.cron, self.timezone).list_from(self.next_at, count)
-
-
-_SCHEDULES = RowLoader(
-    Schedule,
-    models.schedules.Schedule.__table__,
-    coalesce=models.schedules.Schedule.coalesces,
-    project=Project.slug,
 )
 
 
@@ -111,9 +60,9 @@ def create_schedule(
     name: str,
     cron: str,
     timezone: str = "UTC",
-    coalesce: bool = True,
-) -> bytes:
-    """Create a schedule and return its id.
+    **settings: Any,
+) -> Schedule:
+    """Create a schedule. `settings` are other attributes of `Schedule`, such as `coalesce`.
 
     The publication passes all checks of `publish`, except that a recipient's inbox may be full.
 
@@ -127,8 +76,8 @@ def create_schedule(
     batch = prepare_batch(session, creator, [publication])
     now = batch.now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
-    namesake = select(models.schedules.Schedule.schedule_id).filter_by(
-        created_by=creator.public_id, name=name
+    namesake = select(Schedule.schedule_id).where(
+        Schedule.created_by == creator.public_id, Schedule.name == name
     )
     if existing := session.scalar(namesake):
         public_id = encode_id(Prefix.SCHEDULE, existing)
@@ -137,29 +86,27 @@ def create_schedule(
             f"schedule update` or send PATCH /api/v1/schedules/{public_id}.",
             schedule_id=public_id,
         )
-    caps.SCHEDULES.reserve(session, creator.tenant_id, models.schedules.Schedule.__table__)
+    caps.SCHEDULES.reserve(session, creator.tenant_id, Schedule.__table__)
     if creator.kind is not PrincipalKind.MEMBER:
         _lock_active_creator(session, creator)
-    schedule_id = new_id()
-    row = {
-        "schedule_id": schedule_id,
-        "tenant_id": creator.tenant_id,
-        "project_id": creator.projects[publication.project].id,
-        "created_by": creator.public_id,
-        "created_at": now,
-        "name": name,
-        "cron": recurrence.cron,
-        "timezone": recurrence.timezone,
-        "coalesces": coalesce,
-        "next_at": next_at,
-        "due_at": next_at,
-        **dump_template(publication),
-    }
+    schedule = Schedule(
+        schedule_id=new_id(),
+        tenant_id=creator.tenant_id,
+        project_id=creator.projects[publication.project].id,
+        created_by=creator.public_id,
+        created_at=now,
+        name=name,
+        cron=recurrence.cron,
+        timezone=recurrence.timezone,
+        **settings,
+    )
+    schedule.restart_at(next_at)
+    store_template(schedule, publication)
+    session.add(schedule)
     with retry_on_duplicate():
-        session.execute(insert(models.schedules.Schedule), row)
-    reason = f"{name}: {recurrence.cron} ({recurrence.timezone})"
-    record_change(session, creator.tenant_id, audit, Action.SCHEDULE_CREATE, schedule_id, reason)
-    return schedule_id
+        session.flush()
+    _record(session, audit, Action.SCHEDULE_CREATE, schedule, _describe_time(schedule))
+    return schedule
 
 
 def load_creator(session: Session, public_id: str) -> Principal:
@@ -179,24 +126,20 @@ def load_creator(session: Session, public_id: str) -> Principal:
 
 def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
     """Return a schedule. Raises NotFound if the caller may not see it."""
-    query = _select_schedules(session, caller).where(
-        models.schedules.Schedule.schedule_id == schedule_id
-    )
-    if (found := _SCHEDULES.first(session, query)) is None:
+    query = _select_schedules(session, caller).where(Schedule.schedule_id == schedule_id)
+    if (schedule := session.scalar(query)) is None:
         raise NotFound(_NOT_VISIBLE if isinstance(caller, Principal) else None)
-    return found
+    return schedule
 
 
-def load_publication(session: Session, found: Schedule) -> Publication:
+def load_publication(session: Session, schedule: Schedule) -> Publication:
     """Return the publication of a schedule from `get_schedule`. The payload is not redacted."""
     query = select(
-        models.schedules.Schedule.event_type,
-        models.schedules.Schedule.event_fields,
-        models.schedules.Schedule.payload,
+        Schedule.event_type,
+        Schedule.event_fields,
+        Schedule.payload,
     )
-    return load_template(
-        fetch_one(session, query.where(models.schedules.Schedule.schedule_id == found.id))
-    )
+    return load_template(fetch_one(session, query.where(Schedule.schedule_id == schedule.id)))
 
 
 def list_schedules(
@@ -206,31 +149,25 @@ def list_schedules(
     reader = caller.public_id if isinstance(caller, Principal) else caller.tenant_id.hex()
     list_key = ("schedules", reader)
     query = _select_schedules(session, caller)
-    page = fetch_page(
-        session, query, list_key, by=models.schedules.Schedule.schedule_id, limit=limit, token=token
-    )
-    return page.map(_SCHEDULES.build)
+    page = fetch_page(session, query, list_key, by=Schedule.schedule_id, limit=limit, token=token)
+    return page.map(lambda row: row[0])
 
 
 def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Schedule]:
     """Return up to `limit` schedules that paused themselves, oldest first."""
     query = _select_schedules(session, caller).where(
-        models.schedules.Schedule.next_at.is_(None),
-        models.schedules.Schedule.paused_reason.is_not(None),
+        Schedule.next_at.is_(None),
+        Schedule.paused_reason.is_not(None),
     )
-    return _SCHEDULES.all(
-        session, query.order_by(models.schedules.Schedule.schedule_id).limit(limit)
-    )
+    return list(session.scalars(query.order_by(Schedule.schedule_id).limit(limit)))
 
 
 def lock_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
     """Lock and return a schedule that the caller may change. Raises NotFound."""
-    found = _get_for_change(session, caller, schedule_id)
+    schedule = _get_for_change(session, caller, schedule_id)
     if isinstance(caller, Principal):
         _lock_active_creator(session, caller)
-    session.execute(
-        select(models.schedules.Schedule.name).filter_by(schedule_id=found.id).with_for_update()
-    )
+    _lock_row(session, schedule)
     return _get_for_change(session, caller, schedule_id)
 
 
@@ -243,37 +180,40 @@ def update_schedule(
     cron: str | None = None,
     timezone: str | None = None,
     publication: Publication | None = None,
+    **settings: Any,
 ) -> Schedule:
     """Change the given parts of a schedule, with the checks of `create_schedule`, and return it.
 
     A paused schedule stays paused, and an occurrence that is already due is still published. Only
     the creator can replace the publication, because it is the sender of the events.
     """
-    found = lock_schedule(session, caller, schedule_id)
+    schedule = lock_schedule(session, caller, schedule_id)
     now = database_now(session)
     recurrence, _ = parse_recurrence(
-        found.cron if cron is None else cron, found.timezone if timezone is None else timezone, now
+        schedule.cron if cron is None else cron,
+        schedule.timezone if timezone is None else timezone,
+        now,
     )
-    values: dict[str, Any] = {"cron": recurrence.cron, "timezone": recurrence.timezone}
-    reason = f"{found.name}: {recurrence.cron} ({recurrence.timezone})"
     if publication is not None:
         if not isinstance(caller, Principal):
             raise TypeError("Only the creator of a schedule can replace its publication.")
         prepare_batch(session, caller, [publication])
-        values.update(
-            dump_template(publication), project_id=caller.projects[publication.project].id
-        )
-        reason += ", event replaced"
-    if found.next_at is not None and found.next_at > now:
-        next_at = recurrence.find_unpublished(now, found.last_published_at)
-        values.update(next_at=next_at, due_at=next_at)
-    if found.due_at is not None and values.get("next_at", found.next_at) == found.next_at:
+        store_template(schedule, publication)
+        schedule.project_id = caller.projects[publication.project].id
+    schedule.cron, schedule.timezone = recurrence.cron, recurrence.timezone
+    for name, value in settings.items():
+        set_attribute(schedule, name, value)  # Unlike setattr, this rejects an unknown name.
+    next_at = schedule.next_at
+    if next_at is not None and next_at > now:
+        next_at = recurrence.find_unpublished(now, schedule.last_published_at)
+    if next_at != schedule.next_at:
+        schedule.next_at = schedule.due_at = next_at
+    elif schedule.due_at is not None:
         # One of the times must differ, so that a job that has read the old row rolls back.
-        values["due_at"] = found.due_at + timedelta(microseconds=1)
-    session.execute(
-        update(models.schedules.Schedule).filter_by(schedule_id=found.id).values(values)
-    )
-    record_change(session, caller.tenant_id, audit, Action.SCHEDULE_UPDATE, found.id, reason)
+        schedule.due_at += timedelta(microseconds=1)
+    session.flush()
+    details = _describe_time(schedule) + (", event replaced" if publication else "")
+    _record(session, audit, Action.SCHEDULE_UPDATE, schedule, details)
     return get_schedule(session, caller, schedule_id)
 
 
@@ -281,10 +221,13 @@ def pause_schedule(
     session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
 ) -> Schedule:
     """Pause a schedule and return it. A paused schedule stays as it is. Raises NotFound."""
-    found = _get_for_change(session, caller, schedule_id)
-    if _set_next_at(session, found, None):
-        record_change(session, caller.tenant_id, audit, Action.SCHEDULE_PAUSE, found.id, found.name)
-    return get_schedule(session, caller, schedule_id)
+    _lock_row(session, _get_for_change(session, caller, schedule_id))
+    schedule = get_schedule(session, caller, schedule_id)
+    if not schedule.paused:
+        schedule.restart_at(None)
+        session.flush()
+        _record(session, audit, Action.SCHEDULE_PAUSE, schedule)
+    return schedule
 
 
 def resume_schedule(
@@ -294,42 +237,26 @@ def resume_schedule(
 
     If the cause of a `paused_reason` remains, the schedule pauses again at its next occurrence.
     """
-    found = lock_schedule(session, caller, schedule_id)
+    schedule = lock_schedule(session, caller, schedule_id)
     now = database_now(session)
-    recurrence, _ = parse_recurrence(found.cron, found.timezone, now)
-    next_at = recurrence.find_unpublished(now, found.last_published_at)
-    if _set_next_at(session, found, next_at):
-        record_change(
-            session, caller.tenant_id, audit, Action.SCHEDULE_RESUME, found.id, found.name
-        )
-    return get_schedule(session, caller, schedule_id)
+    recurrence, _ = parse_recurrence(schedule.cron, schedule.timezone, now)
+    if schedule.paused:
+        schedule.restart_at(recurrence.find_unpublished(now, schedule.last_published_at))
+        session.flush()
+        _record(session, audit, Action.SCHEDULE_RESUME, schedule)
+    return schedule
 
 
 def delete_schedule(
     session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
 ) -> Schedule:
     """Delete a schedule and return it. The events that it published remain. Raises NotFound."""
-    found = _get_for_change(session, caller, schedule_id, allow_lost_grant=True)
-    statement = delete(models.schedules.Schedule).where(
-        models.schedules.Schedule.schedule_id == found.id
-    )
-    if not change_rows(session, statement):
-        raise NotFound
-    record_change(session, caller.tenant_id, audit, Action.SCHEDULE_DELETE, found.id, found.name)
-    return found
-
-
-def record_change(
-    session: Session,
-    tenant_id: bytes,
-    audit: AuditContext,
-    action: Action,
-    schedule_id: bytes,
-    reason: str,
-) -> None:
-    """Add a change of a schedule to the tenant's audit log."""
-    target = encode_id(Prefix.SCHEDULE, schedule_id)
-    record(session, tenant_id, audit, action, target, reason=reason)
+    schedule = _get_for_change(session, caller, schedule_id, allow_lost_grant=True)
+    _lock_row(session, schedule)
+    session.delete(schedule)
+    session.flush()
+    _record(session, audit, Action.SCHEDULE_DELETE, schedule)
+    return schedule
 
 
 def read_schedule_payload(
@@ -337,11 +264,28 @@ def read_schedule_payload(
 ) -> RedactedJson:
     """Return the redacted payload, and audit the read. Raises NotFound."""
     admin.require(Permission.EVENTS_READ)
-    found = get_schedule(session, admin, schedule_id)
+    schedule = get_schedule(session, admin, schedule_id)
     rules = load_redacted_paths(session, admin)
-    payload = RedactedJson(load_publication(session, found).payload, rules)
-    admin.record(session, Action.PAYLOAD_READ, found.public_id)
+    payload = RedactedJson(load_publication(session, schedule).payload, rules)
+    admin.record(session, Action.PAYLOAD_READ, schedule.public_id)
     return payload
+
+
+def _record(
+    session: Session, audit: AuditContext, action: Action, schedule: Schedule, details: str = ""
+) -> None:
+    reason = schedule.name + details
+    record(session, schedule.tenant_id, audit, action, schedule.public_id, reason=reason)
+
+
+def _describe_time(schedule: Schedule) -> str:
+    return f": {schedule.cron} ({schedule.timezone})"
+
+
+def _lock_row(session: Session, schedule: Schedule) -> None:
+    """Lock the schedule but not its project. Raises NotFound if it has just been deleted."""
+    query = select(Schedule.name).where(Schedule.schedule_id == schedule.id)
+    fetch_one(session, query.with_for_update())
 
 
 def _lock_active_creator(session: Session, creator: Principal) -> None:
@@ -356,36 +300,20 @@ def _get_for_change(
 ) -> Schedule:
     if isinstance(caller, AdminCaller):
         caller.require(Permission.SCHEDULES_MANAGE)
-    found = get_schedule(session, caller, schedule_id)
+    schedule = get_schedule(session, caller, schedule_id)
     if isinstance(caller, Principal) and (
-        not allow_lost_grant or found.project in list_publishable_projects(session, caller)
+        not allow_lost_grant or schedule.project.slug in list_publishable_projects(session, caller)
     ):
-        caller.require(ScopeAction.PUBLISH, found.project)
-    return found
+        caller.require(ScopeAction.PUBLISH, schedule.project.slug)
+    return schedule
 
 
-def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) -> bool:
-    """Pause or resume a schedule. Return False if it is in that state already."""
-    is_paused = models.schedules.Schedule.next_at.is_(None)
-    statement = (
-        update(models.schedules.Schedule)
-        .where(
-            models.schedules.Schedule.schedule_id == found.id,
-            ~is_paused if next_at is None else is_paused,
-        )
-        .values(next_at=next_at, due_at=next_at, paused_reason=None, delayed_reason=None)
-    )
-    return bool(change_rows(session, statement))
-
-
-def _select_schedules(session: Session, caller: Caller) -> AnySelect:
-    query = _SCHEDULES.select().join(
-        Project, Project.project_id == models.schedules.Schedule.project_id
-    )
+def _select_schedules(session: Session, caller: Caller) -> Select[Schedule]:
+    query = select(Schedule).join(Schedule.project).options(contains_eager(Schedule.project))
     if isinstance(caller, AdminCaller):
         caller.require(Permission.SCHEDULES_READ)
-        return query.where(models.schedules.Schedule.tenant_id == caller.tenant_id)
-    own = query.where(models.schedules.Schedule.created_by == caller.public_id)
+        return query.where(Schedule.tenant_id == caller.tenant_id)
+    own = query.where(Schedule.created_by == caller.public_id)
     if caller.has(TenantScope.EVENTS_READ):
         return own
     in_token = caller.allowed_projects(ScopeAction.PUBLISH) + caller.allowed_projects(

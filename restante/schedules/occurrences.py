@@ -23,7 +23,9 @@ from sqlalchemy.orm import Session
 
 from restante import errors
 from restante.accounts.offboarding import CREATOR_INACTIVE
+from restante.audit.chain import record
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
+from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
@@ -31,7 +33,7 @@ from restante.inbox.titles import make_title
 from restante.instrumentation import EngineMetric, record_metric
 from restante.models.schedules import Schedule
 from restante.schedules.cron import Recurrence
-from restante.schedules.manage import load_creator, record_change
+from restante.schedules.manage import load_creator
 from restante.schedules.template import load_template
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.loading import change_rows
@@ -167,9 +169,7 @@ def correct_schedules(session: Session, after: bytes, limit: int) -> tuple[int, 
     Returns:
         The number of corrected schedules, and the next `after`, which is empty after the last one.
     """
-    query = select(
-        *Schedule.__table__.c[(*Occurrence._fields, "cron", "timezone", "last_published_at")]
-    )
+    query = select(*_OCCURRENCE, Schedule.cron, Schedule.timezone, Schedule.last_published_at)
     query = query.where(Schedule.schedule_id > after).order_by(Schedule.schedule_id)
     rows = session.execute(query.limit(limit)).all()
     now, corrected = database_now(session), 0
@@ -248,8 +248,8 @@ def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:
 
 
 def _record_pause(session: Session, occurrence: Occurrence, reason: str) -> None:
-    schedule_id, tenant_id = occurrence.schedule_id, occurrence.tenant_id
-    record_change(session, tenant_id, SERVER, Action.SCHEDULE_PAUSE, schedule_id, reason)
+    target = encode_id(Prefix.SCHEDULE, occurrence.schedule_id)
+    record(session, occurrence.tenant_id, SERVER, Action.SCHEDULE_PAUSE, target, reason=reason)
     record_metric(session, EngineMetric.SCHEDULE_TRIED, "paused")
 
 
@@ -303,14 +303,22 @@ def _identify(occurrence: Occurrence) -> dict[str, Any]:
     }
 
 
+_OCCURRENCE: tuple[Any, ...] = (
+    Schedule.schedule_id,
+    Schedule.tenant_id,
+    Schedule.next_at,
+    Schedule.due_at,
+)
 _DUE = (
-    select(*(Schedule.__table__.c[name] for name in Occurrence._fields), Schedule.occurrence_bytes)
+    select(*_OCCURRENCE, Schedule.occurrence_bytes)
     .where(Schedule.due_at <= bindparam("now"), not_suspended(Schedule))
     .order_by(Schedule.due_at)
     .limit(bindparam("max_rows"))
 )
 _FIRST_ATTEMPTS = _DUE.where(Schedule.delayed_reason.is_(None))
 _RETRIES = _DUE.where(Schedule.delayed_reason.is_not(None))
-_UPDATE_UNCHANGED = update(Schedule).filter_by(
-    schedule_id=bindparam("id"), next_at=bindparam("seen_next_at"), due_at=bindparam("seen_due_at")
+_UPDATE_UNCHANGED = update(Schedule).where(
+    Schedule.schedule_id == bindparam("id"),
+    Schedule.next_at == bindparam("seen_next_at"),
+    Schedule.due_at == bindparam("seen_due_at"),
 )

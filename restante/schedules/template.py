@@ -8,6 +8,7 @@ import orjson
 from sqlalchemy import Row
 
 from restante.inbox.publishing.publication import Publication
+from restante.models.schedules import Schedule
 
 _PLAIN_FIELDS = (
     "project",
@@ -21,8 +22,8 @@ _PLAIN_FIELDS = (
 _EVENT_OVERHEAD_BYTES = 1024
 
 
-def dump_template(publication: Publication) -> dict[str, Any]:
-    """Return the column values for a publication.
+def store_template(schedule: Schedule, publication: Publication) -> None:
+    """Set the publication of a schedule.
 
     Its keys, its fixed times and its trace belong to a single publish, so they are not stored.
     """
@@ -35,16 +36,13 @@ def dump_template(publication: Publication) -> dict[str, Any]:
         "report": sorted(publication.report),
     }
     event_bytes = len(publication.payload) + _EVENT_OVERHEAD_BYTES
-    return {
-        "event_type": publication.type,
-        "event_fields": orjson.dumps(fields),
-        "payload": publication.payload,
-        "occurrence_bytes": len(publication.recipients) * event_bytes,
-    }
+    schedule.event_type, schedule.payload = publication.type, publication.payload
+    schedule.event_fields = orjson.dumps(fields)
+    schedule.occurrence_bytes = len(publication.recipients) * event_bytes
 
 
 def load_template(row: Row[Any]) -> Publication:
-    """Return the publication that `dump_template` stored."""
+    """Return the publication that `store_template` stored."""
     fields = orjson.loads(row.event_fields)
     return Publication(
         type=row.event_type,

@@ -130,7 +130,7 @@ class DeliveryBody:
         with suppress(JsonPointerException, ValueError):
             value = _walk(self._content, path)
             if value is None and self._payload is not self._json:
-                scalar = orjson.loads(token := self._find_token(path.parts))
+                scalar = orjson.loads(token := self._read_token(path.parts))
                 return token if numbers_as_text and type(scalar) in (int, float) else scalar
             if numbers_as_text and type(value) in (int, float):
                 return _walk(json.loads(self.build_payload(), parse_int=str, parse_float=str), path)
@@ -143,7 +143,7 @@ class DeliveryBody:
         start = self._json[:START_BYTES].rstrip(b"0123456789.eE+-")
         return start, _extract_last_members(self._decode(self._end))
 
-    def _find_token(self, parts: list[str]) -> str:
+    def _read_token(self, parts: list[str]) -> str:
         """Search the start and the end of a body that may be cut or invalid."""
         names = [f'"{part}"'.encode() for part in parts if part.isascii() and part.isidentifier()]
         for text in self._edges:

@@ -6,54 +6,20 @@ needs.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from enum import StrEnum
 
 from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, encode_id
-from restante.models.sources import Source, SourceCount
+from restante.models.sources import REFUSALS, Outcome, Source, SourceCount
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows, insert_many
 
 MAX_DETAIL_CHARACTERS = 500
-
-
-class Outcome(StrEnum):
-    """What became of a delivery. The first three are answered with 200."""
-
-    ACCEPTED = "accepted"
-    DUPLICATE = "duplicate"
-    IGNORED = "ignored"
-    BAD_SIGNATURE = "bad_signature"
-    TOO_LARGE = "too_large"
-    MALFORMED = "malformed"
-    NO_RECIPIENT = "no_recipient"
-    INBOX_FULL = "inbox_full"
-
-
-_SUCCESSES = (Outcome.ACCEPTED, Outcome.DUPLICATE, Outcome.IGNORED)
-REFUSALS = tuple(outcome for outcome in Outcome if outcome not in _SUCCESSES)
-"""The outcomes that are answered with an error."""
-
-
-@dataclass(frozen=True, slots=True)
-class OutcomeCount:
-    """The number of deliveries with one outcome.
-
-    Attributes:
-        last_detail: The event type of the last delivery, or the error with which it was refused.
-    """
-
-    count: int = 0
-    last_at: datetime | None = None
-    last_detail: str | None = None
 
 
 def create_counts(session: Session, source_id: bytes) -> None:
@@ -72,7 +38,7 @@ def add_count(
     result = change_rows(
         session,
         update(SourceCount)
-        .filter_by(source_id=source_id, outcome=outcome.value)
+        .where(SourceCount.source_id == source_id, SourceCount.outcome == outcome.value)
         .values(
             deliveries=SourceCount.deliveries + deliveries,
             last_at=database_now(session),
@@ -80,20 +46,6 @@ def add_count(
         ),
     )
     return bool(result)
-
-
-def load_counts(
-    session: Session, source_ids: Collection[bytes]
-) -> Mapping[bytes, Mapping[Outcome, OutcomeCount]]:
-    """Return the count of every outcome, by source id."""
-    counts: dict[bytes, dict[Outcome, OutcomeCount]] = defaultdict(
-        lambda: dict.fromkeys(Outcome, OutcomeCount())
-    )
-    query = select(SourceCount.__table__).where(SourceCount.source_id.in_(list(source_ids)))
-    for row in session.execute(query):
-        count = OutcomeCount(row.deliveries, row.last_at, row.last_detail)
-        counts[row.source_id][Outcome(row.outcome)] = count
-    return counts
 
 
 def delete_counts(session: Session, source_id: bytes) -> None:

@@ -11,10 +11,11 @@ from hashlib import sha256
 
 from restante.accounts.names import has_no_controls
 from restante.inbox.titles import make_title
+from restante.models.sources import BOT_DETAIL, OWN_MESSAGE_DETAIL, Scheme, Source
 from restante.sources.body import DeliveryBody
-from restante.sources.manage import BOT_DETAIL, OWN_MESSAGE_DETAIL, Source
 from restante.sources.places import Headers, read_first
-from restante.sources.schemes import MAX_TYPE_LENGTH, Scheme, get_header_family
+from restante.sources.providers import PROVIDERS
+from restante.sources.schemes import MAX_TYPE_LENGTH, get_header_family
 
 UNKNOWN_TYPE = "unknown"
 """Replaces a provider's type that is missing or invalid."""
@@ -61,11 +62,11 @@ def describe_delivery(
     source: Source, headers: Headers, body: DeliveryBody, *, signed: bool
 ) -> Delivery:
     """Describe a verified request. Missing and invalid values are never an error."""
-    scheme, provider, own_message = source.scheme, source.scheme.provider, None
+    scheme, provider, own_message = source.scheme, PROVIDERS[source.scheme], None
     read, id_from = partial(read_first, headers, body), source.id_from or provider.id_from
     if scheme is Scheme.STANDARD_WEBHOOKS:
         id_from = f"{get_header_family(headers)}-id"
-        provider = Scheme.GITLAB.provider if read("/object_kind") else provider
+        provider = PROVIDERS[Scheme.GITLAB] if read("/object_kind") else provider
     name = read(source.type_from) or read(provider.type_from, or_number=False) or ""
     actions = [action] if (action := read(provider.action_from)) else []
     if scheme is Scheme.SLACK:

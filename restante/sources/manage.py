@@ -7,92 +7,44 @@ disabled or removed.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
-from datetime import datetime
 from typing import Any
 
-import orjson
-from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import Select, func, select
+from sqlalchemy.orm import Session, joinedload, selectinload, with_expression
 
-from restante import errors, models
+from restante import errors
 from restante.accounts import caps
 from restante.accounts.members import AdminCaller
 from restante.accounts.names import check_name
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
-from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
+from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.publishing.recipients import load_recipients
-from restante.models.accounts import Project
+from restante.models.sources import (
+    Scheme,
+    Source,
+    SourceSecret,
+)
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import counts
 from restante.sources import secrets as source_secrets
-from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
 from restante.sources.places import check_header, check_place, check_pointer
-from restante.sources.schemes import Scheme
-from restante.sources.type_filter import encode_patterns
+from restante.sources.providers import PROVIDERS
+from restante.sources.type_filter import check_patterns
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, fetch_one
+from restante.storage.loading import fetch_one, get_or_raise
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import retry_on_duplicate
 
 MAX_RECIPIENTS = 100
-OWN_MESSAGE_DETAIL = "the Slack app's own message"
-BOT_DETAIL = "a comment or review by a bot"
-STALE_DETAIL = "a late delivery that a newer one supersedes"
-_ROUTINE = ("github.ping", "slack.url_verification", OWN_MESSAGE_DETAIL, BOT_DETAIL, STALE_DETAIL)
-"""The details of ignored deliveries that are no sign of a wrong filter."""
 
-
-@dataclass(frozen=True, slots=True)
-class Source:
-    """A source's settings, without its secrets.
-
-    Attributes:
-        project: The slug of the project in which the source publishes.
-        recipients: Public agent ids, including agents that have since lost the project.
-        types: The patterns of the types to publish (see `type_filter`), or None for every type.
-        include_own_messages: Whether to publish a Slack app's own messages or GitHub bots' comments.
-        allow_loops: Whether the limit in `loops` is off.
-        supersede_types: The patterns of the types that supersede each other within an ordering key.
-        signature_header: The header with the signature or token, for a general scheme.
-        type_from: A header's name or a JSON Pointer, like `id_from` and `title_from`.
-    """
-
-    id: bytes
-    tenant_id: bytes
-    name: str
-    project: str
-    recipients: tuple[str, ...]
-    scheme: Scheme
-    types: tuple[str, ...] | None
-    ordering_key_pointer: str | None
-    include_own_messages: bool
-    allow_loops: bool
-    supersede_types: tuple[str, ...]
-    signature_header: str | None
-    type_from: str | None
-    id_from: str | None
-    title_from: str | None
-    created_at: datetime
-    updated_at: datetime
-
-    public_id = PublicIdProperty(Prefix.SOURCE)
-
-    def build_url(self, public_url: str) -> str:
-        """Return the URL to give to the provider, given the server's public URL."""
-        return f"{public_url.rstrip('/')}/in/{self.public_id}"
-
-
-_SOURCES = RowLoader(Source, models.sources.Source.__table__, project=Project.slug)
-_SELECT = _SOURCES.select().join(Project, Project.project_id == models.sources.Source.project_id)
 
 _PLACES = ("type_from", "id_from", "title_from")
 _OPTIONAL_SETTINGS: Mapping[str, Callable[[str, Any], Any]] = {
-    "types": encode_patterns,
-    "supersede_types": lambda name, patterns: encode_patterns(name, patterns) if patterns else None,
+    "types": check_patterns,
+    "supersede_types": lambda name, patterns: check_patterns(name, patterns) if patterns else None,
     "ordering_key_pointer": check_pointer,
     "include_own_messages": lambda _, value: bool(value),
     "allow_loops": lambda _, value: bool(value),
@@ -100,50 +52,6 @@ _OPTIONAL_SETTINGS: Mapping[str, Callable[[str, Any], Any]] = {
     **dict.fromkeys(_PLACES, check_place),
 }
 """The rule of each optional setting. Given its name and value, it returns the value to store."""
-
-
-@dataclass(frozen=True, slots=True)
-class SourceDetails(Source):
-    """A source with its delivery counts.
-
-    Attributes:
-        counts: The count of every outcome.
-        has_secret: Whether a secret has been set. Without one, every delivery is refused.
-        old_secret_expires_at: When the last replaced secret expires, if one is still valid.
-    """
-
-    counts: Mapping[Outcome, OutcomeCount]
-    has_secret: bool
-    old_secret_expires_at: datetime | None
-
-    @property
-    def refused(self) -> int:
-        """The number of refused deliveries, of all causes."""
-        return sum(self.counts[outcome].count for outcome in REFUSALS)
-
-    @property
-    def last_delivery_at(self) -> datetime | None:
-        """The time of the last delivery with any outcome, or None if there was none."""
-        return max(filter(None, (count.last_at for count in self.counts.values())), default=None)
-
-    @property
-    def last_refused_at(self) -> datetime | None:
-        """The time of the last refusal, or None if there was none."""
-        return max(filter(None, (self.counts[cause].last_at for cause in REFUSALS)), default=None)
-
-    @property
-    def has_verified_delivery(self) -> bool:
-        """Whether the source has answered any delivery with 200."""
-        return sum(count.count for count in self.counts.values()) > self.refused
-
-    @property
-    def filter_drops_everything(self) -> bool:
-        """Whether the filter has ignored deliveries and accepted none since the last change."""
-        ignored, accepted_at = self.counts[Outcome.IGNORED], self.counts[Outcome.ACCEPTED].last_at
-        if self.types is None or ignored.last_at is None or ignored.last_detail in _ROUTINE:
-            return False
-        has_accepted = accepted_at is not None and accepted_at >= self.updated_at
-        return ignored.last_at >= self.updated_at and not has_accepted
 
 
 def create_source(
@@ -157,7 +65,7 @@ def create_source(
     scheme: Scheme,
     secret: str | None,
     **settings: Any,
-) -> SourceDetails:
+) -> Source:
     """Create a source. `recipients` are agent names or public ids.
 
     `secret` can be None, because some providers issue it only after they have been given the URL.
@@ -174,16 +82,15 @@ def create_source(
     source_id, now = new_id(), database_now(session)
     settings |= {"name": name, "project": project, "recipients": recipients}
     _expand_newest_only(scheme, settings, ())
-    settings.setdefault("supersede_types", scheme.provider.firing_types)
+    settings.setdefault("supersede_types", PROVIDERS[scheme].firing_types)
     caps.lock_tenant_row(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
     _check_places(scheme, values)
-    caps.SOURCES.reserve(session, admin.tenant_id, models.sources.Source.__table__)
-    values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
+    caps.SOURCES.reserve(session, admin.tenant_id, Source.__table__)
+    values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme}
+    session.add(Source(created_at=now, updated_at=now, **values))
     with retry_on_duplicate():  # The next attempt finds that the name is taken.
-        session.execute(
-            insert(models.sources.Source).values(created_at=now, updated_at=now, **values)
-        )
+        session.flush()
     if secret is not None:
         secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)
@@ -202,7 +109,7 @@ def update_source(
     secret: str | None = None,
     revoke_old_secrets: bool = False,
     **changes: Any,
-) -> SourceDetails:
+) -> Source:
     """Change the given settings of a source.
 
     Args:
@@ -221,14 +128,16 @@ def update_source(
         RecipientRefused: See `create_source`. A new project must suit the current recipients.
     """
     _require_write_and_publish(admin)
-    current, now = _find_source(session, admin, public_id, locked=True), database_now(session)
+    current, now = _get_source(session, admin, public_id, locked=True), database_now(session)
     _expand_newest_only(current.scheme, changes, current.supersede_types)
     changed = sorted(changes)
     if "project" in changes or "recipients" in changes:
-        changes.setdefault("project", current.project)
+        changes.setdefault("project", current.project.slug)
         changes.setdefault("recipients", current.recipients)
     values = _build_values(session, admin.tenant_id, current.id, changes)
-    _check_places(current.scheme, asdict(current) | values)
+    _check_places(
+        current.scheme, {name: getattr(current, name) for name in _OPTIONAL_SETTINGS} | values
+    )
     if secret is not None:
         source_secrets.check_secret(current.scheme, secret)
         secrets.add(session, current.id, secret, now=now)
@@ -237,11 +146,11 @@ def update_source(
         source_secrets.delete_secrets(session, current.id, keep_current=True)
         changed.append("old secrets revoked")
     if changed:
-        statement = update(models.sources.Source).where(
-            models.sources.Source.source_id == current.id
-        )
+        current.updated_at = now
+        for name, value in values.items():
+            setattr(current, name, value)
         with retry_on_duplicate():  # The next attempt finds that the name is taken.
-            session.execute(statement.values(updated_at=now, **values))
+            session.flush()
         admin.record(session, Action.SOURCE_UPDATE, current.public_id, reason=", ".join(changed))
     return get_source(session, admin, public_id)
 
@@ -249,54 +158,51 @@ def update_source(
 def delete_source(session: Session, admin: AdminCaller, public_id: str) -> None:
     """Delete a source with its secrets and counts, or raise NotFound. Its events are kept."""
     admin.require(Permission.SOURCES_WRITE)
-    current = _find_source(session, admin, public_id, locked=True)
-    session.execute(
-        delete(models.sources.Source).where(models.sources.Source.source_id == current.id)
-    )
+    current = _get_source(session, admin, public_id, locked=True)
     source_secrets.delete_secrets(session, current.id)
     counts.delete_counts(session, current.id)
+    session.delete(current)
+    session.flush()
     admin.record(session, Action.SOURCE_DELETE, current.public_id, reason=current.name)
 
 
 def get_source(
     session: Session, admin: AdminCaller, public_id: str, *, locked: bool = False
-) -> SourceDetails:
+) -> Source:
     """Return one of the tenant's sources, or raise NotFound. `locked` locks it for an update."""
     admin.require(Permission.SOURCES_READ)
-    return _load_details(session, [_find_source(session, admin, public_id, locked=locked)])[0]
+    return _get_source(session, admin, public_id, locked=locked)
 
 
-def find_source_by_name(session: Session, admin: AdminCaller, name: str) -> SourceDetails | None:
+def find_source_by_name(session: Session, admin: AdminCaller, name: str) -> Source | None:
     """Return the tenant's source with this name, or None."""
     admin.require(Permission.SOURCES_READ)
-    query = _SELECT.where(
-        models.sources.Source.tenant_id == admin.tenant_id, models.sources.Source.name == name
-    )
+    found = session.scalar(_select_sources(session, admin).where(Source.name == name))
     # Compare again, because utf8mb4_bin ignores trailing spaces.
-    found = [each for each in _SOURCES.all(session, query) if each.name == name]
-    return _load_details(session, found)[0] if found else None
+    return found if found and found.name == name else None
 
 
 def list_sources(
     session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
-) -> Page[SourceDetails]:
+) -> Page[Source]:
     """Return a page of the tenant's sources, sorted by name."""
     admin.require(Permission.SOURCES_READ)
     list_key = ("sources", admin.tenant_id.hex())
-    query = _SELECT.where(models.sources.Source.tenant_id == admin.tenant_id)
-    page = fetch_page(
-        session, query, list_key, by=models.sources.Source.name, limit=limit, token=token
-    )
-    return Page(_load_details(session, page.map(_SOURCES.build).items), page.next_token)
+    query = _select_sources(session, admin)
+    page = fetch_page(session, query, list_key, by=Source.name, limit=limit, token=token)
+    return page.map(lambda row: row[0])
 
 
 def load_receiving_source(session: Session, source_id: bytes) -> Source:
     """Return the source that a delivery is addressed to. Raises NotFound or TenantSuspended."""
-    query = _SELECT.add_columns(not_suspended(models.sources.Source).label("may_receive"))
-    row = fetch_one(session, query.where(models.sources.Source.source_id == source_id))
+    query = select(Source, not_suspended(Source).label("may_receive")).options(
+        joinedload(Source.project)
+    )
+    row = fetch_one(session, query.where(Source.source_id == source_id))
     if not row.may_receive:
         raise errors.TenantSuspended
-    return _SOURCES.build(row)
+    source: Source = row[0]
+    return source
 
 
 def describe_refused_recipients(error: errors.RecipientRefused) -> str:
@@ -314,24 +220,32 @@ def _require_write_and_publish(admin: AdminCaller) -> None:
         raise errors.InsufficientScope(TenantScope.EVENTS_PUBLISH)
 
 
-def _find_source(session: Session, admin: AdminCaller, public_id: str, *, locked: bool) -> Source:
-    source_id = decode_id(Prefix.SOURCE, public_id)
-    is_source = (
-        models.sources.Source.source_id == source_id,
-        models.sources.Source.tenant_id == admin.tenant_id,
-    )
+def _get_source(session: Session, admin: AdminCaller, public_id: str, *, locked: bool) -> Source:
+    has_id = Source.source_id == decode_id(Prefix.SOURCE, public_id)
     if locked:
-        fetch_one(
-            session, select(models.sources.Source.source_id).where(*is_source).with_for_update()
-        )
-    return _SOURCES.one(session, _SELECT.where(*is_source))
+        lock = select(Source.source_id).where(has_id, Source.tenant_id == admin.tenant_id)
+        fetch_one(session, lock.with_for_update())
+    return get_or_raise(session, _select_sources(session, admin).where(has_id))
+
+
+def _select_sources(session: Session, admin: AdminCaller) -> Select[Source]:
+    """Return a query for the tenant's sources, with their counts and the state of their secrets."""
+    expiry, is_own = SourceSecret.expires_at, SourceSecret.source_id == Source.source_id
+    last_expiry = select(func.max(expiry)).where(is_own, expiry > database_now(session))
+    query = select(Source).where(Source.tenant_id == admin.tenant_id)
+    return query.options(
+        joinedload(Source.project),
+        selectinload(Source.stored_counts),
+        with_expression(Source.has_secret, select(expiry).where(is_own).exists()),
+        with_expression(Source.old_secret_expires_at, last_expiry.scalar_subquery()),
+    )
 
 
 def _expand_newest_only(scheme: Scheme, settings: dict[str, Any], current: Sequence[str]) -> None:
     """Replace `newest_only` with the provider's pushes or alerts in `supersede_types`."""
     if not settings.pop("newest_only", False):
         return
-    if not (types := scheme.provider.push_types + scheme.provider.firing_types):
+    if not (types := PROVIDERS[scheme].push_types + PROVIDERS[scheme].firing_types):
         problem = f"cannot be set for {scheme}. Name the superseding types instead"
         raise errors.ValidationFailed.at("/newest_only", problem)
     settings["supersede_types"] = [*(settings.get("supersede_types") or current), *types]
@@ -360,7 +274,7 @@ def _build_values(
                 "create the project",
             )
         agent_ids = _resolve_recipients(session, tenant_id, slug, settings["recipients"])
-        values |= {"project_id": project.id, "recipients": orjson.dumps(agent_ids).decode()}
+        values |= {"project_id": project.id, "recipients": tuple(agent_ids)}
     return values
 
 
@@ -381,8 +295,8 @@ def _check_places(scheme: Scheme, values: Mapping[str, Any]) -> None:
 
 
 def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, name: str) -> str:
-    query = select(models.sources.Source.source_id).filter_by(
-        tenant_id=tenant_id, name=check_name(name)
+    query = select(Source.source_id).where(
+        Source.tenant_id == tenant_id, Source.name == check_name(name)
     )
     if session.scalar(query) not in (None, source_id):
         raise errors.ValidationFailed.at(
@@ -402,18 +316,3 @@ def _resolve_recipients(
     if refused := [text for text, raw in agent_ids.items() if not found.can_receive(raw, slug)]:
         raise errors.RecipientRefused(recipients=sorted(refused))
     return [encode_id(Prefix.AGENT, raw) for raw in dict.fromkeys(agent_ids.values())]
-
-
-def _load_details(session: Session, sources: Sequence[Source]) -> list[SourceDetails]:
-    source_ids = [found.id for found in sources]
-    totals = counts.load_counts(session, source_ids)
-    expiries = source_secrets.load_old_secret_expiries(session, source_ids, database_now(session))
-    return [
-        SourceDetails(
-            **asdict(found),
-            counts=totals[found.id],
-            has_secret=found.id in expiries,
-            old_secret_expires_at=expiries.get(found.id),
-        )
-        for found in sources
-    ]

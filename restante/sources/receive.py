@@ -30,15 +30,17 @@ from restante.inbox.publishing.idempotency import (
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
+from restante.models.sources import STALE_DETAIL, Outcome, Scheme, Source
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.sources import loops
 from restante.sources.body import DeliveryBody
-from restante.sources.counts import Outcome, add_count
+from restante.sources.counts import add_count
 from restante.sources.delivery import UNKNOWN_TYPE, Delivery
-from restante.sources.manage import STALE_DETAIL, Source, load_receiving_source
+from restante.sources.manage import load_receiving_source
 from restante.sources.places import Headers
-from restante.sources.schemes import Scheme, SignatureCheck
+from restante.sources.providers import PROVIDERS
+from restante.sources.schemes import SignatureCheck
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
 from restante.sources.type_filter import matches
 from restante.storage.clock import database_now, to_unix_time
@@ -155,7 +157,7 @@ def _reserve_delivery(
     session: Session, source: Source, delivery: Delivery, body: DeliveryBody
 ) -> bool:
     """Remember a delivery. Returns False if it is a duplicate."""
-    provider, body_key = source.scheme.provider, f"body:{body.sha256.hexdigest()}"
+    provider, body_key = PROVIDERS[source.scheme], f"body:{body.sha256.hexdigest()}"
     keys = [f"id:{delivery.id}"] if delivery.id else []
     if provider.repeats_bodies:
         if not keys:
@@ -180,8 +182,8 @@ def _publish(
     session: Session, source: Source, delivery: Delivery, body: DeliveryBody, supersedes: str | None
 ) -> list[Published]:
     publication = Publication(
-        recipients=_find_recipients(session, source),
-        project=source.project,
+        recipients=_get_recipients(session, source),
+        project=source.project.slug,
         type=delivery.type,
         payload=body.build_payload(),
         title=delivery.title,
@@ -193,7 +195,7 @@ def _publish(
         kind=PrincipalKind.SOURCE,
         id=source.id,
         name=source.name,
-        scopes=frozenset({ProjectScope(source.project, ScopeAction.PUBLISH)}),
+        scopes=frozenset({ProjectScope(source.project.slug, ScopeAction.PUBLISH)}),
         projects=load_projects(session, source.tenant_id),
         signed=delivery.signed,
     )
@@ -208,14 +210,14 @@ def _publish(
     return events
 
 
-def _find_recipients(session: Session, source: Source) -> tuple[bytes, ...]:
+def _get_recipients(session: Session, source: Source) -> tuple[bytes, ...]:
     """Return the source's recipients that still have the project, or raise RecipientRefused."""
-    found = load_recipients(session, source.tenant_id, source.recipients, [source.project])
+    found = load_recipients(session, source.tenant_id, source.recipients, [source.project.slug])
     agent_ids = found.resolve(source.recipients).values()
-    if remaining := tuple(a for a in agent_ids if found.can_receive(a, source.project)):
+    if remaining := tuple(a for a in agent_ids if found.can_receive(a, source.project.slug)):
         return remaining
     raise RecipientRefused(
-        f"None of the webhook source's recipients has access to the project {source.project}. Grant the "
+        f"None of the webhook source's recipients has access to the project {source.project.slug}. Grant the "
         "project to one of them, or change the recipients. Then redeliver the webhook.",
         recipients=sorted(source.recipients),
     )

@@ -17,7 +17,8 @@ from sqlalchemy.orm import Session
 
 from restante.auth.rate_limits import RateLimiter
 from restante.errors import RateLimited, RestanteError
-from restante.sources.counts import Outcome, add_count
+from restante.models.sources import Outcome
+from restante.sources.counts import add_count
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.sources")

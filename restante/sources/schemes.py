@@ -16,13 +16,13 @@ from binascii import hexlify
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from enum import StrEnum
 from hashlib import sha256
 from typing import NamedTuple
 
 from restante.errors import SourceSignatureInvalid
+from restante.models.sources import Scheme
 from restante.sources.places import Headers
-from restante.sources.providers import PROVIDERS, Provider
+from restante.sources.providers import PROVIDERS
 from restante.storage.clock import to_unix_time
 
 TOLERANCE_SECONDS = 300
@@ -31,43 +31,6 @@ MAX_TYPE_LENGTH = 128
 """The limit for the type of any event."""
 
 _UNIX_TIME = re.compile(rb"[0-9]{1,12}")
-
-
-class Scheme(StrEnum):
-    """How a provider signs and describes its deliveries."""
-
-    GITHUB = "github"
-    GITLAB = "gitlab"
-    GITEA = "gitea"
-    FORGEJO = "forgejo"
-    BITBUCKET = "bitbucket"
-    LINEAR = "linear"
-    JIRA = "jira"
-    SENTRY = "sentry"
-    GRAFANA = "grafana"
-    ALERTMANAGER = "alertmanager"
-    PAGERDUTY = "pagerduty"
-    UPTIME_KUMA = "uptime_kuma"
-    STRIPE = "stripe"
-    SLACK = "slack"
-    STANDARD_WEBHOOKS = "standard_webhooks"
-    HMAC = "hmac"
-    TOKEN = "token"
-
-    @property
-    def provider(self) -> Provider:
-        """The scheme's row of rules."""
-        return PROVIDERS[self]
-
-    @property
-    def is_general(self) -> bool:
-        """Whether each source says where the signature and the other values are."""
-        return self in (Scheme.HMAC, Scheme.TOKEN)
-
-    @property
-    def type_prefix(self) -> str:
-        """The start of every event type that a source with this scheme publishes."""
-        return "webhook." if self.is_general or self is Scheme.STANDARD_WEBHOOKS else f"{self}."
 
 
 class _Signatures(NamedTuple):
@@ -92,8 +55,8 @@ class SignatureCheck:
     def __init__(
         self, scheme: Scheme, header: str | None, keys: Sequence[bytes], headers: Headers
     ) -> None:
-        hmac_header = header if scheme is Scheme.HMAC else scheme.provider.hmac_header
-        token_header = scheme.provider.token_header and (header or scheme.provider.token_header)
+        hmac_header = header if scheme is Scheme.HMAC else PROVIDERS[scheme].hmac_header
+        token_header = PROVIDERS[scheme].token_header and (header or PROVIDERS[scheme].token_header)
         self._tokens = _read_tokens(headers, token_header) if token_header else []
         if scheme is Scheme.GITLAB and "webhook-signature" in headers:
             scheme = Scheme.STANDARD_WEBHOOKS

@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from secrets import compare_digest, token_bytes
 
-from sqlalchemy import delete, func, insert, or_, select, update
+from sqlalchemy import delete, or_, select
 from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
-from restante.models.sources import SourceSecret
-from restante.sources.schemes import Scheme
+from restante.models.sources import Scheme, SourceSecret
+from restante.sources.providers import PROVIDERS
 
 ENCRYPTION_PURPOSE = "source-secrets"
 MAX_SECRET_LENGTH = 512
@@ -26,7 +26,9 @@ ROTATION_OVERLAP = timedelta(hours=24)
 """How long a secret stays valid after it is replaced."""
 MAX_OLD_SECRETS = 5
 """Limits the signatures that one request makes the server compute."""
-CHOSEN_SECRET_SCHEMES = frozenset(scheme for scheme in Scheme if not scheme.provider.issues_secret)
+CHOSEN_SECRET_SCHEMES = frozenset(
+    scheme for scheme in Scheme if not PROVIDERS[scheme].issues_secret
+)
 """Schemes whose senders can be given a secret. The other providers issue their own."""
 
 _STANDARD_PREFIX = "whsec_"
@@ -95,23 +97,22 @@ class SourceSecrets:
         secret_id = new_id()
         of_source = SourceSecret.source_id == source_id
         is_current = of_source & SourceSecret.expires_at.is_(None)
-        row = session.execute(select(SourceSecret.__table__).where(is_current)).first()
+        row = session.scalar(select(SourceSecret).where(is_current))
         current = None if row is None else self._decrypt(row.secret_id, row.secret_encrypted)
         if current is not None and compare_digest(current.encode(), secret.encode()):
             return
-        session.execute(
-            update(SourceSecret).where(is_current).values(expires_at=now + ROTATION_OVERLAP)
-        )
+        if row is not None:
+            row.expires_at = now + ROTATION_OVERLAP
+            session.flush()
         old = select(SourceSecret.secret_id).where(of_source)
         newest_first = session.scalars(old.order_by(SourceSecret.expires_at.desc())).all()
         if excess := newest_first[MAX_OLD_SECRETS:]:
             session.execute(delete(SourceSecret).where(SourceSecret.secret_id.in_(excess)))
         encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
-        session.execute(
-            insert(SourceSecret).values(
-                secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
-            )
+        session.add(
+            SourceSecret(secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted)
         )
+        session.flush()
 
     def load_valid(self, session: Session, source_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that are valid at `now`.
@@ -130,10 +131,10 @@ class SourceSecrets:
             raise DecryptionFailed
         return [secret for secret in decrypted if secret is not None]
 
-    def find_undecryptable(self, session: Session) -> list[str]:
+    def list_undecryptable(self, session: Session) -> list[str]:
         """Return the public ids of all sources whose current secret cannot be decrypted."""
-        query = select(SourceSecret.__table__).where(SourceSecret.expires_at.is_(None))
-        rows = session.execute(query)
+        query = select(SourceSecret).where(SourceSecret.expires_at.is_(None))
+        rows = session.scalars(query)
         return [
             encode_id(Prefix.SOURCE, row.source_id)
             for row in rows
@@ -145,21 +146,6 @@ class SourceSecrets:
             return self._encryptor.decrypt(encrypted, encryption_context(secret_id)).decode()
         except DecryptionFailed:
             return None
-
-
-def load_old_secret_expiries(
-    session: Session, source_ids: Collection[bytes], now: datetime
-) -> dict[bytes, datetime | None]:
-    """Return when the last replaced secret expires, or None, for each source that has a secret."""
-    rows = session.execute(
-        select(SourceSecret.source_id, func.max(SourceSecret.expires_at).label("expires_at"))
-        .where(
-            SourceSecret.source_id.in_(list(source_ids)),
-            or_(SourceSecret.expires_at.is_(None), SourceSecret.expires_at > now),
-        )
-        .group_by(SourceSecret.source_id)
-    )
-    return {row.source_id: row.expires_at for row in rows}
 
 
 def delete_secrets(session: Session, source_id: bytes, *, keep_current: bool = False) -> None:

@@ -9,16 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import orjson
-
 from restante.errors import ValidationFailed
-from restante.sources.schemes import MAX_TYPE_LENGTH, Scheme
+from restante.models.sources import Scheme
+from restante.sources.schemes import MAX_TYPE_LENGTH
 
 MAX_PATTERNS = 100
 
 
-def encode_patterns(field: str, patterns: Sequence[str]) -> str:
-    """Return the distinct patterns as JSON, without surrounding spaces, or raise ValidationFailed."""
+def check_patterns(field: str, patterns: Sequence[str]) -> tuple[str, ...]:
+    """Return the distinct patterns without surrounding spaces, or raise ValidationFailed."""
     if not 1 <= len(patterns) <= MAX_PATTERNS:
         raise ValidationFailed.at(
             f"/{field}", f"must have 1 to {MAX_PATTERNS} items, or be left out"
@@ -34,7 +33,7 @@ def encode_patterns(field: str, patterns: Sequence[str]) -> str:
                 f"/{field}/{index}",
                 "must be one event type, such as github.push, and may have * only at its end",
             )
-    return orjson.dumps(list(dict.fromkeys(stripped))).decode()
+    return tuple(dict.fromkeys(stripped))
 
 
 def matches(patterns: Sequence[str], scheme: Scheme, type_: str, actions: Sequence[str]) -> bool:

@@ -44,6 +44,14 @@ def fetch_one(session: Session, query: AnySelect) -> Row[Any]:
     return row
 
 
+def load_detached(session: Session, query: Select[T], parameters: Any = None) -> list[T]:
+    """Return objects that keep the values that were read, even if an UPDATE then changes their rows."""
+    found = list(session.scalars(query, parameters))
+    for instance in found:
+        session.expunge(instance)
+    return found
+
+
 def count_rows(session: Session, query: SelectBase) -> int:
     """Count the rows of a query. Give the query a limit to bound the cost."""
     count = select(func.count()).select_from(query.subquery())

@@ -359,7 +359,7 @@ def check_server_keys(settings: Settings, database: Database) -> Iterator[Findin
 
 def check_source_secrets(settings: Settings, database: Database) -> Iterator[Finding]:
     """Warn about sources that cannot verify deliveries, because their secret key is missing."""
-    if source_ids := database.run(SourceSecrets(settings.secret_keys).find_undecryptable):
+    if source_ids := database.run(SourceSecrets(settings.secret_keys).list_undecryptable):
         yield Finding.warning(
             "source_secrets",
             f"The secrets of some webhook sources ({len(source_ids)} in total, such as {source_ids[0]}) "

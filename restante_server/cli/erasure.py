@@ -12,11 +12,12 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import ClientStatus
 from restante.accounts.members import AdminCaller
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction, BulkRequest, JobState, TriageJob
+from restante.bulk.jobs import BulkRequest, JobPreview
 from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante_server.cli import base
 from restante_server.cli.accounts import find_agent
 from restante_server.cli.jobs import finish_job
@@ -123,6 +124,7 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
         # An unset shell variable must not widen the selection.
         if value is not None and not (value and value.isprintable()):
             raise click.BadParameter("It must be printable and not empty.", param_hint=f"--{name}")
+    job: BulkJob | JobPreview
     chosen = WaitingFilter(**filters)
     request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=reason)
     with open_database() as database, Progress("Selecting events") as progress:
@@ -136,21 +138,29 @@ def cancel_events(tenant: str, *, reason: str, dry_run: bool, **filters: Any) ->
             progress.start_step("Cancelling", unit="events")
             job = finish_job(database, admin, job_id, progress)
             text = f"Events cancelled: {job.done} of {job.total}."
-    if job.skipped:
-        text += f"\nSkipped because they were no longer pending or scheduled: {job.skipped}."
+            if job.skipped:
+                text += (
+                    f"\nSkipped because they were no longer pending or scheduled: {job.skipped}."
+                )
     if job.capped:
         text += "\nMore events match than one job can take. Run the command again for the rest."
     _print_job(job, text)
 
 
-def _print_job(job: TriageJob, text: str) -> None:
+def _print_job(job: BulkJob | JobPreview, text: str) -> None:
     """Print a job's result. Exit with code 1 if it was stopped before its end."""
+    counts = serialize_fields(job, "matched", "capped", "total")
+    if isinstance(job, JobPreview):
+        dry_run = {"job_id": None, "action": "cancel", "state": "dry_run", "agent_id": None}
+        print_result(dry_run | counts | {"done": 0, "skipped": 0}, text)
+        return
     data: dict[str, Any] = {
         "job_id": job.public_id,
         "action": job.action,
-        "state": job.state or "dry_run",
+        "state": job.state,
         "agent_id": job.agent_public_id,
-        **serialize_fields(job, "matched", "capped", "total", "done", "skipped"),
+        **counts,
+        **serialize_fields(job, "done", "skipped"),
     }
     is_stopped = job.state is JobState.CANCELLED
     if is_stopped:

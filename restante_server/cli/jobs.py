@@ -8,14 +8,14 @@ from functools import partial
 
 from restante.accounts.members import AdminCaller
 from restante.bulk import jobs
-from restante.bulk.jobs import JobState, TriageJob
 from restante.bulk.runner import BatchConflict, run_batch
 from restante.erasure.agents import erase_agent_batch
+from restante.models.bulk import BulkJob, JobState
 from restante.storage.transaction import Database
 from restante_server.cli.progress import Progress
 
 WAIT_SECONDS = 0.05
-"""The pause before checking again on a job that is staggered or has just sent its test event."""
+"""The pause before checking again on a job that has just sent its test event."""
 QUICK_CANARY_CHECKS = 100
 CANARY_WAIT_SECONDS = 1.0
 """The pause after QUICK_CANARY_CHECKS checks on the test event, because its agent may be offline."""
@@ -27,7 +27,7 @@ CANARY_NOTICE = (
 
 def finish_job(
     database: Database, admin: AdminCaller, job_id: bytes, progress: Progress
-) -> TriageJob:
+) -> BulkJob:
     """Process a job until it ends or Ctrl-C stops it. A server may process some of its batches."""
     read_job = partial(jobs.read_job, admin=admin, job_id=job_id)
     canary_checks = 0

@@ -20,11 +20,12 @@ from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction, BulkRequest, JobState, TriageJob
+from restante.bulk.jobs import BulkRequest, JobPreview
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.error_text import summarize_error
 from restante.lifecycle import Status
+from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.permissions.roles import Role
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
@@ -41,7 +42,6 @@ from restante_server.cli.transactions import get_admin_caller, open_database, ru
 from restante_server.escaping import escape_unprintable
 
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
-MAX_STAGGER_SECONDS = 3600
 MAX_LISTED_MESSAGE_LENGTH = 60
 _SECONDS_BY_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _LISTED_FIELDS = (
@@ -71,12 +71,6 @@ def _parse_time(_: click.Context, __: click.Parameter, text: str | None) -> date
             f"{text!r} is not a time such as 2026-03-01 or 2026-03-01T14:00:00Z, or an age such as "
             "30m, 1h or 7d."
         ) from None
-
-
-def _check_stagger(_: click.Context, __: click.Parameter, seconds: float) -> float:
-    if not 0 <= seconds <= MAX_STAGGER_SECONDS:  # Unlike click.FloatRange, this rejects nan.
-        raise click.BadParameter(f"{seconds} is not between 0 and {MAX_STAGGER_SECONDS}.")
-    return seconds
 
 
 filter_options = base.combine_options(
@@ -110,7 +104,7 @@ filter_options = base.combine_options(
 """The options that select events. An event must match all that are given."""
 
 
-triage_options = base.combine_options(
+bulk_options = base.combine_options(
     base.tenant_option,
     click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
     filter_options,
@@ -246,7 +240,7 @@ def _describe_event(facts: dict[str, Any], payload: str) -> str:
         'restante quarantine redrive --tenant acme --code E_SCHEMA\n--reason "Fixed the parser"',
     ]
 )
-@triage_options
+@bulk_options
 @click.option(
     "--force", is_flag=True, help="Also redrive events that might run twice or in the wrong order."
 )
@@ -256,42 +250,27 @@ def _describe_event(facts: dict[str, Any], payload: str) -> str:
     help="Redrive one test event first, and the rest only if the agent completes it within "
     "10 minutes of claiming it.",
 )
-@click.option(
-    "--stagger",
-    "stagger_seconds",
-    type=float,
-    default=0.0,
-    metavar="SECONDS",
-    callback=_check_stagger,
-    help="The pause between events.",
-)
-def redrive(*, force: bool, canary: bool, stagger_seconds: float, **options: Any) -> None:
+def redrive(*, force: bool, canary: bool, **options: Any) -> None:
     """Return quarantined events to their inboxes.
 
     Select the events by ID, with filters or with --all. The command does the work itself, so it
     needs no running server. It exits with status 1 if a selected event was not redriven.
     """
-    request = partial(
-        BulkRequest,
-        action=BulkAction.REDRIVE,
-        force=force,
-        canary=canary,
-        stagger_seconds=stagger_seconds,
-    )
-    _triage(request, **options)
+    request = partial(BulkRequest, action=BulkAction.REDRIVE, force=force, canary=canary)
+    _run_bulk_action(request, **options)
 
 
 @quarantine.command(
     examples=['restante quarantine discard --tenant acme --until 2026-03-01\n--reason "Obsolete"']
 )
-@triage_options
+@bulk_options
 def discard(**options: Any) -> None:
     """Cancel quarantined events permanently.
 
     Select the events by ID, with filters or with --all. The command does the work itself, so it
     needs no running server. It exits with status 1 if a selected event was not discarded.
     """
-    _triage(partial(BulkRequest, action=BulkAction.DISCARD), **options)
+    _run_bulk_action(partial(BulkRequest, action=BulkAction.DISCARD), **options)
 
 
 def _build_filter(
@@ -308,7 +287,7 @@ def _build_filter(
     return FailureFilter(**fields)
 
 
-def _triage(
+def _run_bulk_action(
     build_request: Callable[..., BulkRequest],
     *,
     tenant: str,
@@ -321,7 +300,7 @@ def _triage(
     if bool(event_ids) + select_all + any(value is not None for value in filters.values()) != 1:
         raise click.UsageError("Select the events in exactly one way: by ID, by filters or --all.")
 
-    def prepare(session: Session) -> tuple[AdminCaller, BulkRequest, TriageJob]:
+    def prepare(session: Session) -> tuple[AdminCaller, BulkRequest, JobPreview]:
         admin = get_admin_caller(session, tenant)
         chosen: FailureFilter | list[bytes | None] = [decode_id(Prefix.EVENT, e) for e in event_ids]
         if not event_ids:
@@ -332,7 +311,7 @@ def _triage(
         request = build_request(chosen=chosen, reason=reason or "Requested on the command line.")
         return admin, request, jobs.preview_job(session, admin, request)
 
-    finished: list[TriageJob] = []
+    finished: list[BulkJob] = []
     with open_database() as database, Progress("Selecting events") as progress:
         try:
             admin, request, preview = database.run(prepare)
@@ -345,11 +324,11 @@ def _triage(
     _print_outcome(request, preview, finished, dry_run=dry_run)
 
 
-def _count_unsafe(preview: TriageJob) -> int:
+def _count_unsafe(preview: JobPreview) -> int:
     return sum(count for outcome, count in preview.outcomes if outcome != "none")
 
 
-def _has_more(finished: Sequence[TriageJob]) -> bool:
+def _has_more(finished: Sequence[BulkJob]) -> bool:
     """Return whether to start a job. A selection that is too large for one job needs several."""
     if not finished:
         return True
@@ -368,7 +347,7 @@ def _name_event(error: ValidationFailed, event_ids: Sequence[str]) -> Validation
 
 def _run_job(
     database: Database, admin: AdminCaller, request: BulkRequest, progress: Progress
-) -> TriageJob:
+) -> BulkJob:
     """Start a job and process it until it ends."""
     job_id = database.run(lambda session: jobs.start_job(session, admin, request))
     label = "Redriving" if request.action is BulkAction.REDRIVE else "Discarding"
@@ -377,24 +356,27 @@ def _run_job(
 
 
 def _print_outcome(
-    request: BulkRequest, preview: TriageJob, finished: Sequence[TriageJob], *, dry_run: bool
+    request: BulkRequest, preview: JobPreview, finished: Sequence[BulkJob], *, dry_run: bool
 ) -> None:
-    last = finished[-1] if finished else preview
+    last_job = finished[-1] if finished else None
+    last = last_job or preview
+    state = last_job.state if last_job else JobState.COMPLETED
+    stop_reason = last_job and last_job.stop_reason
     done, skipped = sum(job.done for job in finished), sum(job.skipped for job in finished)
     data = {
-        "job_id": last.public_id,
+        "job_id": last_job and last_job.public_id,
         "action": request.action,
-        "state": "dry_run" if dry_run else last.state or JobState.COMPLETED,
-        "matched": last.matched + done - last.done,
+        "state": "dry_run" if dry_run else state,
+        "matched": last.matched + sum(job.done for job in finished[:-1]),
         "later_settled": last.later_settled,
         "beyond_dedup_horizon": last.beyond_dedup_horizon,
         "removed": preview.removed,
         "may_have_taken_effect": _count_unsafe(preview),
         "capped": last.capped,
-        "total": sum(job.total for job in finished or [preview]),
+        "total": sum(job.total for job in finished) if finished else preview.total,
         "done": done,
         "skipped": skipped,
-        "stopped_because": last.stop_reason,
+        "stopped_because": stop_reason,
     }
     headline = (
         f"Events that would be {_PAST[request.action]}: {preview.total} of {preview.matched}. "
@@ -411,8 +393,8 @@ def _print_outcome(
             (preview.removed, "Events of removed agents, which you can only discard: {}."),
             (skipped, "Events that were skipped, because they changed in the meantime: {}."),
             (last.capped, "More events match than are counted here."),
-            (last.stop_reason, "The test event did not complete, so the rest stay in quarantine."),
-            (last.state is JobState.CANCELLED and not last.stop_reason, _CANCELLED),
+            (stop_reason, "The test event did not complete, so the rest stay in quarantine."),
+            (state is JobState.CANCELLED and not stop_reason, _CANCELLED),
         )
         if count
     ]

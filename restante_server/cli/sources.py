@@ -10,7 +10,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
-from dataclasses import fields
 from typing import Any, BinaryIO
 
 import click
@@ -19,10 +18,10 @@ from sqlalchemy.orm import Session
 from restante.accounts.members import AdminCaller
 from restante.accounts.names import check_name, display_names
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
+from restante.models.sources import Outcome, Scheme, Source
 from restante.sources import manage
 from restante.sources import secrets as source_secrets
-from restante.sources.counts import Outcome
-from restante.sources.schemes import Scheme
+from restante.sources.providers import PROVIDERS
 from restante.storage.clock import format_timestamp
 from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
@@ -40,8 +39,10 @@ TYPE_HELP = (
     "for more. Deliveries of other types are dropped and cannot be redelivered."
 )
 
-_RECORD_FIELDS = ("id", "tenant_id", "created_at", "updated_at")
-_SETTINGS = [field.name for field in fields(manage.Source) if field.name not in _RECORD_FIELDS]
+_RECORD_FIELDS = ("source_id", "tenant_id", "project_id", "created_at", "updated_at")
+_SETTINGS = [
+    column.name for column in Source.__table__.columns if column.name not in _RECORD_FIELDS
+]
 
 source_argument = click.argument("reference", metavar="SOURCE")
 setting_options = base.combine_options(
@@ -151,12 +152,12 @@ def create(
     if secret is None and provider in source_secrets.CHOSEN_SECRET_SCHEMES:
         secret = generated = source_secrets.generate_secret(provider)
 
-    def find(session: Session) -> manage.SourceDetails | None:
+    def find(session: Session) -> Source | None:
         return manage.find_source_by_name(
             session, get_admin_caller(session, tenant), check_name(name)
         )
 
-    def add(session: Session) -> manage.SourceDetails:
+    def add(session: Session) -> Source:
         admin, settings = get_admin_caller(session, tenant), base.select_given(options)
         return manage.create_source(
             session, admin, _open_secrets(), name=name, scheme=provider, secret=secret, **settings
@@ -189,8 +190,8 @@ def show(tenant: str, reference: str) -> None:
     SOURCE is the webhook source's name or ID.
     """
 
-    def work(session: Session, admin: AdminCaller) -> tuple[manage.SourceDetails, dict[str, str]]:
-        found = _find_source(session, admin, reference)
+    def work(session: Session, admin: AdminCaller) -> tuple[Source, dict[str, str]]:
+        found = _get_source(session, admin, reference)
         return found, display_names(session, admin.tenant_id, found.recipients)
 
     found, names = run_as_admin(tenant, work)
@@ -264,7 +265,7 @@ def rotate_secret(
     If you give no secret, a random one is printed once. If the provider issues its own, the command
     prompts for it, or reads it from standard input.
     """
-    current = run_as_admin(tenant, _find_source, reference)
+    current = run_as_admin(tenant, _get_source, reference)
     secret, generated = _read_secret(secret_file), None
     if secret is None and current.scheme in source_secrets.CHOSEN_SECRET_SCHEMES:
         secret = generated = source_secrets.generate_secret(current.scheme)
@@ -295,8 +296,8 @@ def delete(tenant: str, reference: str) -> None:
     SOURCE is the webhook source's name or ID.
     """
 
-    def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
-        found = _find_source(session, admin, reference)
+    def work(session: Session, admin: AdminCaller) -> Source:
+        found = _get_source(session, admin, reference)
         manage.delete_source(session, admin, found.public_id)
         return found
 
@@ -305,9 +306,9 @@ def delete(tenant: str, reference: str) -> None:
     print_result({"source_id": found.public_id}, text)
 
 
-def _update(tenant: str, reference: str, **changes: Any) -> manage.SourceDetails:
-    def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
-        source_id = _find_source(session, admin, reference).public_id
+def _update(tenant: str, reference: str, **changes: Any) -> Source:
+    def work(session: Session, admin: AdminCaller) -> Source:
+        source_id = _get_source(session, admin, reference).public_id
         return manage.update_source(session, admin, _open_secrets(), source_id, **changes)
 
     with _explain_refused_recipients():
@@ -328,7 +329,7 @@ def _open_secrets() -> source_secrets.SourceSecrets:
     return source_secrets.SourceSecrets(load_settings().secret_keys)
 
 
-def _find_source(session: Session, admin: AdminCaller, reference: str) -> manage.SourceDetails:
+def _get_source(session: Session, admin: AdminCaller, reference: str) -> Source:
     """Return the source with this name or id, or raise NotFound."""
     with suppress(NotFound):
         return manage.get_source(session, admin, reference)
@@ -350,9 +351,7 @@ def _read_secret(file: BinaryIO | None) -> str | None:
     return file.read(8 * source_secrets.MAX_SECRET_LENGTH).decode(errors="surrogateescape").strip()
 
 
-def _print_change(
-    found: manage.SourceDetails, headline: str, generated: str | None, **extra: Any
-) -> None:
+def _print_change(found: Source, headline: str, generated: str | None, **extra: Any) -> None:
     """Print a source after a change, with the secret only if this command generated it."""
     data = _serialize(found) | extra
     lines = [headline, f"URL: {data['url']}"]
@@ -367,7 +366,7 @@ def _print_change(
         )
 
 
-def _warn_about_filter(found: manage.SourceDetails) -> None:
+def _warn_about_filter(found: Source) -> None:
     print_notice(
         f"The webhook source publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
@@ -375,7 +374,7 @@ def _warn_about_filter(found: manage.SourceDetails) -> None:
     )
 
 
-def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
+def _describe(found: Source, names: dict[str, str]) -> str:
     secret = "set" if found.has_secret else "not set, so every delivery is refused"
     if found.old_secret_expires_at is not None:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
@@ -384,12 +383,12 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         "URL": found.build_url(load_public_url()),
         "Scheme": found.scheme,
         "Secret": secret,
-        "Project": found.project,
+        "Project": found.project.slug,
         "Recipients": ", ".join(names.get(agent_id, agent_id) for agent_id in found.recipients),
         "Types": ", ".join(found.types or ["all"]),
         "Superseding": ", ".join(found.supersede_types),
         "Ordering key": found.ordering_key_pointer
-        or ("default" if found.scheme.provider.ordering_keys else "none"),
+        or ("default" if PROVIDERS[found.scheme].ordering_keys else "none"),
         "Loop limit": "off" if found.allow_loops else "on",
         "Header": found.signature_header,
         "Type from": found.type_from,
@@ -405,7 +404,7 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         last = format_timestamp(count.last_at) or "-"
         # A sender chooses part of the detail, so keep its control characters off the terminal.
         detail = "".join(filter(str.isprintable, count.last_detail or ""))
-        lines.append(f"{outcome:<15}{count.count:<7} {last}  {detail}".rstrip())
+        lines.append(f"{outcome:<15}{count.deliveries:<7} {last}  {detail}".rstrip())
     if found.filter_drops_everything:
         lines.append(
             "\nWarning: since the webhook source was last changed, its type filter has dropped deliveries "
@@ -415,18 +414,19 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
     return "\n".join(lines)
 
 
-def _serialize(found: manage.SourceDetails) -> dict[str, Any]:
+def _serialize(found: Source) -> dict[str, Any]:
     return {
         "source_id": found.public_id,
         "name": found.name,
         "url": found.build_url(load_public_url()),
         "scheme": found.scheme,
+        "project": found.project.slug,
         **serialize_fields(found, *_SETTINGS),
         **serialize_fields(found, "has_secret", "old_secret_expires_at", "created_at"),
         **serialize_fields(found, "updated_at", "last_delivery_at", "refused"),
         "filter_drops_everything": found.filter_drops_everything,
         "deliveries": {
-            outcome: serialize_fields(count, "count", "last_at", "last_detail")
+            outcome: {"count": count.deliveries} | serialize_fields(count, "last_at", "last_detail")
             for outcome, count in found.counts.items()
         },
     }

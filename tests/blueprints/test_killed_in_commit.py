@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, event, select, update
+from sqlalchemy import Engine, event, select
 
 from blueprints.api_common.endpoint import get_endpoint
 from restante.bulk.runner import run_batch
@@ -195,8 +195,6 @@ def home(
         assert unread.status_code == 201, unread.text
         assert resources.agent.post(f"rooms/{resources.ids.room_id}/posts", {"content": "a"}).json
         world.pass_time(61)
-        soon = update(BulkJob).values(stagger_ms=0)
-        world.state.database.run(lambda s: s.execute(soon))
         # A token's first request loads its state in a transaction of its own.
         assert {
             caller.get("A/inbox/stats").status_code for caller in (resources.agent, worker)

@@ -44,7 +44,7 @@ def _create_example_ids(server: SeededServer) -> dict[str, str]:
     """Return example IDs for the pages that the seed data does not cover."""
     found = {"member_id": server.members[Role.OPERATOR].public_id}
     if server.admin_service is not None:
-        order = {"filter": {}, "reason": "the field is there now", "stagger_seconds": 60}
+        order = {"filter": {}, "reason": "the field is there now", "canary": True}
         found["job_id"] = server.admin_service.post("admin/quarantine/redrive", order).json[
             "job_id"
         ]

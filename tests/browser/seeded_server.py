@@ -21,11 +21,11 @@ from restante.bulk.runner import run_batch
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.schedules import Schedule
+from restante.models.sources import Scheme
 from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
-from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served

@@ -20,11 +20,11 @@ from sqlalchemy.orm import Session
 
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks import registration
-from restante.callbacks.callbacks import Callback, CallbackTransition
+from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.scheduler import load_delivery_permissions
 from restante.egress.policy import Policy, parse_allowlist
 from restante.ids import Prefix, encode_id
-from restante.models.callbacks import CallbackChallenge
+from restante.models.callbacks import Callback, CallbackChallenge
 from restante.models.inbox import InboxEvent
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database

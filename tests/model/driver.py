@@ -19,11 +19,10 @@ from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import ClientStatus, set_status
-from restante.bulk.jobs import BulkAction, BulkRequest, start_job
+from restante.bulk.jobs import BulkRequest, start_job
 from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
-from restante.coordination.routing import RoutingPolicy
 from restante.coordination.turn import Turn, take_turn
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
@@ -40,6 +39,8 @@ from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_stats
 from restante.models.accounts import Project
+from restante.models.bulk import BulkAction
+from restante.models.coordination import RoutingPolicy
 from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.operations.restore import restore_inboxes
 from restante.permissions.principal import PrincipalKind

@@ -13,10 +13,10 @@ from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.models.accounts import Project
 from restante.models.schedules import Schedule
-from restante.models.sources import Source, SourceCount
+from restante.models.sources import Outcome, Source, SourceCount
 from restante.permissions.roles import Role
 from restante.schedules.manage import list_self_paused
-from restante.sources.counts import Outcome, list_refusing_sources
+from restante.sources.counts import list_refusing_sources
 from restante.storage.clock import database_now
 from testkit.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase

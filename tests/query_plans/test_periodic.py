@@ -23,9 +23,9 @@ from restante.models.callbacks import Callback
 from restante.models.coordination import AgentMemory
 from restante.models.inbox import LeaseEntry
 from restante.models.members import Member, MemberChannel
+from restante.models.sources import Outcome
 from restante.notifications import tailer
 from restante.reporting.stats.samples import SLOT_SECONDS
-from restante.sources.counts import Outcome
 from restante.sources.refusals import _Unsaved
 from restante.storage.clock import database_now
 from restante.storage.due import DueQuery

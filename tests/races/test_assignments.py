@@ -10,14 +10,13 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.coordination import assignments
-from restante.coordination.assignments import AssignmentRequest, AssignmentState
+from restante.coordination.assignments import AssignmentRequest
 from restante.coordination.rerouting import run_timer
-from restante.coordination.routing import RoutingPolicy
 from restante.errors import RestanteError
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
-from restante.models.coordination import Assignment
+from restante.models.coordination import Assignment, AssignmentState, RoutingPolicy
 from restante_server.engine_context import FOLLOWERS
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, at_once

@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 from restante.audit.entries import IN_PROCESS
-from restante.callbacks.callbacks import CallbackMode, CallbackTransition
+from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.registration import CallbackConfig, check_callback_url
 from restante.callbacks.scheduler import Capacity
 from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
+from restante.models.callbacks import CallbackMode
 from testkit.factories import make_tenant
 from tests.blueprints.support.callbacks import SECRET
 from tests.restante.callbacks.fakes import VERBS, Hooks

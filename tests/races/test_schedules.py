@@ -169,7 +169,9 @@ def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(inbox: Ag
 def test_two_requests_cannot_create_the_same_name(inbox: AgentInbox) -> None:
     def create(session: Session) -> bytes:
         event = inbox.publication()
-        return create_schedule(session, inbox.agent, IN_PROCESS, event, name="a", cron="* * * * *")
+        return create_schedule(
+            session, inbox.agent, IN_PROCESS, event, name="a", cron="* * * * *"
+        ).id
 
     first = Player(inbox.database, create, holding=True)
     second = Player(inbox.database, create)

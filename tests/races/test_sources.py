@@ -14,12 +14,12 @@ from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
 from restante.models.accounts import GrantedScope
+from restante.models.sources import Outcome, Scheme, Source
 from restante.permissions.scopes import TenantScope
 from restante.sources import loops, manage, receive
 from restante.sources.body import DeliveryBody
-from restante.sources.counts import Outcome, add_count
+from restante.sources.counts import add_count
 from restante.sources.delivery import Delivery
-from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, Tenant
@@ -33,7 +33,7 @@ def administer(tenant: Tenant) -> AdminCaller:
     return AdminCaller(tenant.id, IN_PROCESS, frozenset(TenantScope))
 
 
-def creating(*mailboxes: AgentInbox) -> Callable[[Session], manage.Source]:
+def creating(*mailboxes: AgentInbox) -> Callable[[Session], Source]:
     return lambda session: manage.create_source(
         session,
         administer(mailboxes[0].tenant),
@@ -46,17 +46,17 @@ def creating(*mailboxes: AgentInbox) -> Callable[[Session], manage.Source]:
     )
 
 
-def delivering(source: manage.Source, name: str = "push") -> Callable[[Session], Outcome]:
+def delivering(source: Source, name: str = "push") -> Callable[[Session], Outcome]:
     delivery, body = Delivery(f"github.{name}"), DeliveryBody(b"{}", 1024)
     return lambda s: receive.receive_delivery(s, source, delivery, body)[0]
 
 
 @pytest.fixture
-def source(inbox: AgentInbox) -> manage.Source:
+def source(inbox: AgentInbox) -> Source:
     return inbox.run(creating(inbox))
 
 
-def test_duplicate_waits_for_the_first_delivery(inbox: AgentInbox, source: manage.Source) -> None:
+def test_duplicate_waits_for_the_first_delivery(inbox: AgentInbox, source: Source) -> None:
     first = Player(inbox.database, delivering(source), holding=True)
     second = Player(inbox.database, delivering(source, "release"))
     second.wait_until_blocked()
@@ -65,7 +65,7 @@ def test_duplicate_waits_for_the_first_delivery(inbox: AgentInbox, source: manag
 
 
 def test_one_duplicate_is_published_if_the_first_rolls_back(
-    inbox: AgentInbox, source: manage.Source
+    inbox: AgentInbox, source: Source
 ) -> None:
     first = Player(inbox.database, delivering(source), holding=True)
     others = [Player(inbox.database, delivering(source)) for _ in range(2)]
@@ -76,15 +76,13 @@ def test_one_duplicate_is_published_if_the_first_rolls_back(
     assert inbox.inbox_row().head == 1
 
 
-def test_simultaneous_duplicates_all_succeed(inbox: AgentInbox, source: manage.Source) -> None:
+def test_simultaneous_duplicates_all_succeed(inbox: AgentInbox, source: Source) -> None:
     outcomes = at_once(inbox.database, [delivering(source)] * 6)
     assert sorted(outcomes) == [Outcome.ACCEPTED, *[Outcome.DUPLICATE] * 5]
     assert inbox.inbox_row().head == 1
 
 
-def test_counting_a_forgery_does_not_block_a_delivery(
-    inbox: AgentInbox, source: manage.Source
-) -> None:
+def test_counting_a_forgery_does_not_block_a_delivery(inbox: AgentInbox, source: Source) -> None:
     forgery = Player(
         inbox.database, lambda s: add_count(s, source.id, Outcome.BAD_SIGNATURE, ""), holding=True
     )
@@ -92,9 +90,7 @@ def test_counting_a_forgery_does_not_block_a_delivery(
     assert forgery.commit()
 
 
-def test_delivery_during_deletion_publishes_nothing(
-    inbox: AgentInbox, source: manage.Source
-) -> None:
+def test_delivery_during_deletion_publishes_nothing(inbox: AgentInbox, source: Source) -> None:
     admin = administer(inbox.tenant)
     deletion = Player(
         inbox.database, lambda s: manage.delete_source(s, admin, source.public_id), holding=True
@@ -131,9 +127,7 @@ def test_concurrent_creations_with_one_name_create_one_source(inbox: AgentInbox)
         second.answer()
 
 
-def test_old_push_waits_for_a_newer_one_and_is_ignored(
-    inbox: AgentInbox, source: manage.Source
-) -> None:
+def test_old_push_waits_for_a_newer_one_and_is_ignored(inbox: AgentInbox, source: Source) -> None:
     def pushing(minute: int) -> Callable[[Session], Outcome]:
         delivery = Delivery(
             "github.a", ordering_key="k", changed_at=now + timedelta(minutes=minute)

@@ -9,7 +9,6 @@ from sqlalchemy import select, update
 
 from restante.bulk import jobs, runner
 from restante.coordination import assignments
-from restante.coordination.routing import RoutingPolicy
 from restante.erasure.agents import erase_agent_batch, start_agent_erasure
 from restante.erasure.events import erase_event
 from restante.errors import EventFinal, RecipientRefused, StaleClaim, ValidationFailed
@@ -17,7 +16,7 @@ from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
 from restante.models.accounts import Project
-from restante.models.coordination import Assignment
+from restante.models.coordination import Assignment, RoutingPolicy
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import LaterSettled
 from restante.storage.transaction import Database

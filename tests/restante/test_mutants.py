@@ -126,7 +126,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     commit.complete_unclaimed: (test_commit, test_rechecks_under_lock),
     redrive.redrive: (test_redrive,),
     redrive.lock_quarantined: (test_redrive, test_rechecks_under_lock),
-    redrive.find_quarantined: (test_redrive,),
+    redrive.get_quarantined: (test_redrive,),
     retention.advance_oldest_cursor: (test_retention, test_rechecks_under_lock),
     retention._keeps_pending_events: (test_retention,),
     retention.archive: (test_retention, test_rechecks_under_lock, test_ordering_key, test_reports),

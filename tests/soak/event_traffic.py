@@ -82,7 +82,7 @@ def triage_quarantine(site: Installation, name: str) -> None:
     admin.call("POST", f"{path}/discard", event_ids=ids[3:], reason=name)
     fixed = {"payload": {"fixed": 1}}
     admin.call("POST", f"{path}/redrive", event_ids=ids[2:3], reason=name, amend=fixed)
-    admin.call("POST", f"{path}/redrive", event_ids=ids[:2], reason=name, stagger_seconds=15)
+    admin.call("POST", f"{path}/redrive", event_ids=ids[:2], reason=name, canary=True)
     wait_until(
         lambda: any(admin.call("GET", f"/events/{id_}")["result"] for id_ in ids[:2]),
         "the first redriven event",

@@ -8,10 +8,9 @@ from http import HTTPStatus
 
 from blueprints.console.common.filters import age, full_stop, plural
 from restante.callbacks.attempts import DeliveryAttempt
-from restante.callbacks.callbacks import NetworkCause
-from restante.callbacks.delivery import DeliveryOutcome
 from restante.callbacks.health import WINDOW, Condition, Health
 from restante.callbacks.sending import DELIVERY_TIMEOUT_SECONDS
+from restante.models.callbacks import DeliveryOutcome, NetworkCause
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,8 @@ from enum import StrEnum
 
 from blueprints.console.callbacks.callback_health import CAUSES, describe_health
 from blueprints.console.common.filters import age
-from restante.callbacks.callbacks import AddressClass, Status
 from restante.callbacks.health import Condition, Health
+from restante.models.callbacks import AddressClass, CallbackStatus
 
 EXPIRY_WARNING = timedelta(days=14)
 CHALLENGE_FAILURES = {
@@ -70,13 +70,16 @@ def build_lifecycle(health: Health, now: datetime) -> list[LifecycleStep]:
     """Return the steps that the callback has been through. The last one is its current condition."""
     callback, line = health.callback, describe_health(health, now)
     passed = [("Registered", callback.created_at)]
-    if callback.status is not Status.CHALLENGE_FAILED and callback.challenged_at is not None:
+    if (
+        callback.status is not CallbackStatus.CHALLENGE_FAILED
+        and callback.challenged_at is not None
+    ):
         passed.append(("Challenge passed", callback.challenged_at))
     if callback.approved_at is not None:
         passed.append(("Approved", callback.approved_at))
-    usual = StepMark.HEALTHY if callback.status is Status.ACTIVE else StepMark.NOW
+    usual = StepMark.HEALTHY if callback.status is CallbackStatus.ACTIVE else StepMark.NOW
     mark = {"amber": StepMark.NOW, "red": StepMark.FAILED}.get(line.tone, usual)
-    if callback.status in (Status.REJECTED, Status.SUSPENDED):
+    if callback.status in (CallbackStatus.REJECTED, CallbackStatus.SUSPENDED):
         mark = StepMark.EXIT
     return [
         *(LifecycleStep(title, StepMark.DONE, StepNote(at=at)) for title, at in passed),

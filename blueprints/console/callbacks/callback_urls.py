@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
-from restante.callbacks.callbacks import Callback
+from restante.models.callbacks import Callback
 
 _WORD = r"(?:[a-z]{1,15}[0-9]{0,2}|[0-9]{1,4})"
 _READABLE_SEGMENT = re.compile(rf"(?:{_WORD}(?:[-_.]{_WORD}){{0,3}})?")

@@ -25,20 +25,14 @@ from restante import errors
 from restante.audit.listing import list_entries
 from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.callbacks.attempts import list_attempts
-from restante.callbacks.callbacks import (
-    Callback,
-    CallbackMode,
-    CallbackTransition,
-    Status,
-    list_for_review,
-    read_callback,
-)
+from restante.callbacks.callbacks import CallbackTransition, list_for_review, read_callback
 from restante.callbacks.diagnostics import read_attempt
 from restante.callbacks.health import load_health
 from restante.callbacks.manual import PreparedTest, prepare_test, retry_now, send_test
 from restante.callbacks.secrets import rotate_secret
 from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status as EventStatus
+from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
 from restante.storage.clock import database_now
@@ -50,8 +44,11 @@ CALLBACKS_PER_PAGE = 25
 ATTEMPTS_PER_PAGE = 15
 MAX_AUDIT_ENTRIES = 12
 FAILING = "failing"
-FILTERS = (FAILING, *(status.value for status in Status if status is not Status.REMOVED))
-PENDING = Status.PENDING_APPROVAL
+FILTERS = (
+    FAILING,
+    *(status.value for status in CallbackStatus if status is not CallbackStatus.REMOVED),
+)
+PENDING = CallbackStatus.PENDING_APPROVAL
 _NOTICES = {
     "retrying": "The retry has started. Its result appears under Delivery attempts in a few seconds.",
     "not-waiting": "No delivery is waiting for a retry. Pending events are sent as they arrive.",
@@ -75,7 +72,7 @@ def index(session: Session) -> ResponseReturnValue:
         admin,
         limit=CALLBACKS_PER_PAGE,
         token=args.get("page"),
-        status=None if selected in (None, FAILING) else Status(str(selected)),
+        status=None if selected in (None, FAILING) else CallbackStatus(str(selected)),
         failing=selected == FAILING,
         include_pending=selected is not None,
     )

@@ -15,11 +15,11 @@ from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import SignedIn
 
 DRAFT_FIELD = "draft"
-TRIAGE_FORMS = {
+BULK_FORMS = {
     "redrive": "console.redrive.confirm",
     "discard": "console.redrive.confirm_discard",
 }
-"""The endpoint of each triage action's form. The forms share their input."""
+"""The endpoint of each bulk action's form. The forms share their input."""
 _SAVABLE_FIELDS = frozenset(
     {
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
@@ -28,9 +28,9 @@ _SAVABLE_FIELDS = frozenset(
     }
 )
 """Fields that hold no secret. A form with any other field is not saved and must be typed again."""
-_TRIAGE_DRAFT = "/quarantine"
-"""The `action` that marks a draft as triage input."""
-_TRIAGE_FIELDS = frozenset({"why", "way", "force"})
+_BULK_DRAFT = "/quarantine"
+"""The `action` that marks a draft as the input of a bulk form."""
+_BULK_FIELDS = frozenset({"why", "way", "force"})
 
 
 def save_form(
@@ -49,32 +49,32 @@ def save_form(
     return save_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
 
 
-def save_triage_form(session: Session, **extra: str) -> str:
-    """Save the input that the triage forms share, plus `extra`, and return the draft's id."""
-    fields = [(name, value) for name, value in request.form.items() if name in _TRIAGE_FIELDS]
-    return save_draft(session, current_user, Draft(_TRIAGE_DRAFT, None, (*fields, *extra.items())))
+def save_bulk_form(session: Session, **extra: str) -> str:
+    """Save the input that the bulk forms share, plus `extra`, and return the draft's id."""
+    fields = [(name, value) for name, value in request.form.items() if name in _BULK_FIELDS]
+    return save_draft(session, current_user, Draft(_BULK_DRAFT, None, (*fields, *extra.items())))
 
 
-def save_interrupted_triage(session: Session, member: Member) -> str | None:
-    """Save a triage form's input and selection after the session has expired.
+def save_interrupted_bulk_form(session: Session, member: Member) -> str | None:
+    """Save a bulk form's input and selection after the session has expired.
 
     Returns:
-        The URL that resumes the form after sign-in, or None if the request is not a triage form.
+        The URL that resumes the form after sign-in, or None if the request is not a bulk form.
 
     """
-    if request.path not in map(url_for, TRIAGE_FORMS.values()):
+    if request.path not in map(url_for, BULK_FORMS.values()):
         return None
     fields = [
         (name, value)
         for name, values in request.values.lists()
-        if name in _TRIAGE_FIELDS or name in SELECTION_FIELDS
+        if name in _BULK_FIELDS or name in SELECTION_FIELDS
         for value in values
     ]
-    draft_id = save_draft(session, member, Draft(_TRIAGE_DRAFT, None, tuple(fields)))
+    draft_id = save_draft(session, member, Draft(_BULK_DRAFT, None, tuple(fields)))
     return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 
 
-def load_triage_form(session: Session) -> MultiDict[str, str]:
-    """Return the fields of the triage draft that the URL names, or no fields."""
+def load_bulk_form(session: Session) -> MultiDict[str, str]:
+    """Return the fields of the bulk draft that the URL names, or no fields."""
     draft = read_draft(session, current_user, request.args.get(DRAFT_FIELD, ""))
-    return MultiDict(draft.fields if draft is not None and draft.action == _TRIAGE_DRAFT else ())
+    return MultiDict(draft.fields if draft is not None and draft.action == _BULK_DRAFT else ())

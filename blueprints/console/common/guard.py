@@ -21,7 +21,7 @@ from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import read_form
 from blueprints.console.common import responses
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
-from blueprints.console.common.drafts import save_form, save_interrupted_triage
+from blueprints.console.common.drafts import save_form, save_interrupted_bulk_form
 from blueprints.console.common.edit_form import EditForm
 from blueprints.console.common.user import current_user, forget_user, reload_user
 from restante.accounts.members import Member
@@ -268,7 +268,7 @@ def _save_interrupted_form(session: Session, member: Member) -> str | None:
         draft_id = save_form(session, member, submitted.form)
         return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
     if request.method == "POST" or responses.safe_next_url(request.full_path) is None:
-        return save_interrupted_triage(session, member)
+        return save_interrupted_bulk_form(session, member)
     return None
 
 

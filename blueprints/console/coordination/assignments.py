@@ -15,11 +15,12 @@ from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import UNKNOWN_ID
 from restante.accounts.names import find_agent_id_by_name
 from restante.coordination.assignment_listing import STATE_ORDER, list_assignments, read_assignment
-from restante.coordination.assignments import OPEN_STATES, AssignmentState, cancel_assignment
+from restante.coordination.assignments import OPEN_STATES, cancel_assignment
 from restante.errors import EventFinal
 from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.presence import get_presence
 from restante.lifecycle import Status
+from restante.models.coordination import AssignmentState
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import read_inbox
 
@@ -47,7 +48,7 @@ def index(session: Session) -> ResponseReturnValue:
         state=state,
         agent_id=agent_id,
     )
-    parties = [name for item in assignments for name in (item.agent_id, item.created_by)]
+    parties = [name for item in assignments for name in (item.agent_public_id, item.created_by)]
     return render_template(
         "console/coordination/assignments.html",
         assignments=assignments,
@@ -90,7 +91,7 @@ def _render_assignment(
     assignment = details.assignment
     considered = [c["agent_id"] for decision in details.decisions for c in decision["candidates"]]
     parties = [
-        assignment.agent_id,
+        assignment.agent_public_id,
         assignment.created_by,
         *considered,
         *(e.agent_id for e in details.events),
@@ -103,10 +104,12 @@ def _render_assignment(
         decisions=details.decisions,
         events=details.events,
         names=load_names(session, parties),
-        outage=read_inbox(session, current_user.admin, assignment.agent_id).outage
-        if assignment.agent_id
+        outage=read_inbox(session, current_user.admin, assignment.agent_public_id).outage
+        if assignment.agent_public_id
         else None,
-        stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
+        stuck=unread
+        and assignment.unread_ms is None
+        and _is_offline(session, assignment.agent_public_id),
         may_cancel=current_user.can(Permission.EVENTS_CANCEL) and assignment.state in OPEN_STATES,
     )
 

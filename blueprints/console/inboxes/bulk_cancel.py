@@ -22,11 +22,12 @@ from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_F
 from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
 from blueprints.console.quarantine.jobs import start_job_once
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction, BulkRequest
+from restante.bulk.jobs import BulkRequest
 from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
+from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 

@@ -25,6 +25,7 @@ from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
+from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_may_amend
 from restante.reporting.event_detail import inspect_event, read_payload
@@ -49,7 +50,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     check_may_amend(session, admin)
     original = format_json(read_payload(session, admin, raw_id) or b"{}")
     order = jobs.BulkRequest(
-        action=jobs.BulkAction.AMEND,
+        action=BulkAction.AMEND,
         chosen=[raw_id],
         reason=forms.read_reason(),
         force=request.form.get("force") == "yes",

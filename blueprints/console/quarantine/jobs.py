@@ -1,4 +1,4 @@
-"""Triage jobs: their history, progress, cancellation and continuation."""
+"""Bulk jobs: their history, progress, cancellation and continuation."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from blueprints.console.common.user import current_user
 from restante.bulk import jobs, remaining
 from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, decode_id, encode_id
+from restante.models.bulk import JobState
 from restante.permissions.roles import Permission
 from restante.reporting.canaries import load_canary
 
@@ -44,7 +45,7 @@ def show(session: Session, job_id: str) -> ResponseReturnValue:
     job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
     stopper_id = jobs.find_cancelling_actor(session, admin, job)
     running = list_job_progress(session, admin, job_id=job.job_id)
-    is_halted = job.awaits_canary or job.state is jobs.JobState.CANCELLED
+    is_halted = job.awaits_canary or job.state is JobState.CANCELLED
     return render_template(
         "console/quarantine/job.html",
         section="events" if job.action in ("cancel", "erase") else "quarantine",
@@ -76,7 +77,7 @@ def resume(session: Session, job_id: str) -> Response:
     the job stays stopped and its page shows why.
     """
     admin, raw_id = current_user.admin, decode_id(Prefix.JOB, job_id)
-    if request.form.get("state") == jobs.JobState.RUNNING:
+    if request.form.get("state") == JobState.RUNNING:
         remaining.skip_canary(session, admin, raw_id)
     elif new_id := remaining.continue_job(session, admin, raw_id, canary="test" in request.form):
         job_id = encode_id(Prefix.JOB, new_id)

@@ -52,7 +52,7 @@ def index(session: Session) -> ResponseReturnValue:
         "console/quarantine/causes.html",
         selection=selection,
         groups=groups,
-        differences=causes.find_differences(groups),
+        differences=causes.describe_differences(groups),
         max_causes=causes.MAX_GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,

@@ -14,10 +14,10 @@ from werkzeug.datastructures import MultiDict
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common import forms
 from blueprints.console.common.drafts import (
+    BULK_FORMS,
     DRAFT_FIELD,
-    TRIAGE_FORMS,
-    load_triage_form,
-    save_triage_form,
+    load_bulk_form,
+    save_bulk_form,
 )
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
@@ -30,6 +30,7 @@ from restante.bulk import jobs
 from restante.bulk.progress import list_job_progress
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
@@ -53,32 +54,32 @@ INVALID_REASON = (
 @permission_required(Permission.EVENTS_REDRIVE)
 def confirm(session: Session) -> ResponseReturnValue:
     """Show a dry run of redriving the selected events."""
-    return _render_dry_run(session, jobs.BulkAction.REDRIVE)
+    return _render_dry_run(session, BulkAction.REDRIVE)
 
 
 @blueprint.post("/quarantine/redrive")
 @permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def create(session: Session) -> ResponseReturnValue:
     """Start a job that redrives the counted events."""
-    return _start_job(session, jobs.BulkAction.REDRIVE)
+    return _start_job(session, BulkAction.REDRIVE)
 
 
 @blueprint.get("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD)
 def confirm_discard(session: Session) -> ResponseReturnValue:
     """Show a dry run of discarding the selected events."""
-    return _render_dry_run(session, jobs.BulkAction.DISCARD)
+    return _render_dry_run(session, BulkAction.DISCARD)
 
 
 @blueprint.post("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM)
 def discard(session: Session) -> ResponseReturnValue:
     """Start a job that discards the counted events."""
-    return _start_job(session, jobs.BulkAction.DISCARD)
+    return _start_job(session, BulkAction.DISCARD)
 
 
-def _render_dry_run(session: Session, action: jobs.BulkAction) -> ResponseReturnValue:
-    admin, draft = current_user.admin, load_triage_form(session)
+def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue:
+    admin, draft = current_user.admin, load_bulk_form(session)
     selection = _load_selection(session, draft)
     order = jobs.BulkRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
@@ -134,10 +135,10 @@ def _redirect_to_form(
     With `recount`, the form also selects the events that were quarantined after the dry run.
     """
     selection = quarantine_filter.parse_selection(session, request.form)
-    overrides = {DRAFT_FIELD: save_triage_form(session, **extra)}
+    overrides = {DRAFT_FIELD: save_bulk_form(session, **extra)}
     if recount:
         overrides[quarantine_filter.COUNTED_AT_FIELD] = ""
-    return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides), 303)
+    return redirect(url_for(BULK_FORMS[action]) + selection.query(**overrides), 303)
 
 
 def _show_error(session: Session, action: str, error: str, field: str = "") -> Response:
@@ -151,7 +152,7 @@ def _show_error(session: Session, action: str, error: str, field: str = "") -> R
 def _describe_dry_run(
     session: Session,
     selection: quarantine_filter.QuarantineFilter,
-    dry_run: jobs.TriageJob,
+    dry_run: jobs.JobPreview,
     draft: MultiDict[str, str],
 ) -> dict[str, Any]:
     """Return the template variables for a dry run: its events, running jobs and saved input."""
@@ -183,13 +184,13 @@ def _describe_dry_run(
     }
 
 
-def _start_job(session: Session, action: jobs.BulkAction) -> ResponseReturnValue:
+def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
     form = request.form
-    if form.get("to") in TRIAGE_FORMS:  # Switch the action or refresh the counts.
+    if form.get("to") in BULK_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
         return _show_error(session, action, INVALID_REASON, "why")
-    force = action is jobs.BulkAction.REDRIVE and form.get("force") == "yes"
+    force = action is BulkAction.REDRIVE and form.get("force") == "yes"
     expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = (
@@ -197,7 +198,7 @@ def _start_job(session: Session, action: jobs.BulkAction) -> ResponseReturnValue
             "include them. Nothing was changed."
         )
         return _show_error(session, action, error, "force")
-    if action is jobs.BulkAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
+    if action is BulkAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
         return _show_error(session, action, error, "typed")
     order = jobs.BulkRequest(

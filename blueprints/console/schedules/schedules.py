@@ -34,7 +34,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.schedules import manage
-from restante.schedules.cron import explain_expression, load_zone
+from restante.schedules.cron import Recurrence, explain_expression, load_zone
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("schedules", __name__)
@@ -178,7 +178,7 @@ def _create(session: Session, recipient: str, project: str, payload: str, **fiel
     event_type = orjson.loads(payload).get("type", DEFAULT_TYPE)
     checked = message([agent.public_id], project=project, payload={"type": event_type})
     event = replace(checked.publication, recipients=(agent.id,), payload=payload.encode())
-    return manage.create_schedule(session, creator, current_user.origin, event, **fields)
+    return manage.create_schedule(session, creator, current_user.origin, event, **fields).id
 
 
 def _render_new(session: Session, form: ScheduleForm) -> Response:
@@ -202,6 +202,8 @@ def _render_schedule(
 ) -> Response:
     admin = current_user.admin
     schedule = manage.get_schedule(session, admin, _decode(schedule_id))
+    recurrence = Recurrence(schedule.cron, schedule.timezone)
+    times = recurrence.list_from(schedule.next_at, OCCURRENCES_SHOWN) if schedule.next_at else []
     publication = manage.load_publication(session, schedule)
     recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
     return render_form(
@@ -210,10 +212,7 @@ def _render_schedule(
         error=form.error if form else None,
         schedule=schedule,
         explanation=explain_expression(schedule.cron),
-        occurrences=[
-            (at, _format_in_zone(at, schedule.timezone))
-            for at in schedule.list_next_occurrences(OCCURRENCES_SHOWN)
-        ],
+        occurrences=[(at, _format_in_zone(at, schedule.timezone)) for at in times],
         recipients=recipients,
         priority=publication.priority,
         ordering_key=publication.ordering_key,

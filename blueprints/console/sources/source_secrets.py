@@ -17,8 +17,9 @@ from blueprints.console.common.new_secrets import create_secret_once, take_secre
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from restante.errors import ValidationFailed
+from restante.models.sources import Source
 from restante.permissions.roles import Permission
-from restante.sources.manage import SourceDetails, get_source, update_source
+from restante.sources.manage import get_source, update_source
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state
 
@@ -67,13 +68,13 @@ def revoke_old(session: Session, source_id: str) -> Response:
     return redirect(url_for("console.sources.show", source_id=source_id), 303)
 
 
-def _generate(session: Session, source: SourceDetails) -> str:
+def _generate(session: Session, source: Source) -> str:
     secret = generate_secret(source.scheme)
     _save_secret(session, source, secret)
     return secret
 
 
-def _save_secret(session: Session, source: SourceDetails, secret: str) -> None:
+def _save_secret(session: Session, source: Source, secret: str) -> None:
     update_source(
         session,
         current_user.admin,
@@ -84,7 +85,7 @@ def _save_secret(session: Session, source: SourceDetails, secret: str) -> None:
     )
 
 
-def _render_form(source: SourceDetails, error: FormError | None = None) -> Response:
+def _render_form(source: Source, error: FormError | None = None) -> Response:
     return render_form(
         "console/sources/source_secret.html",
         error=error,

@@ -30,10 +30,11 @@ from blueprints.console.common.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing.recipients import load_recipients
+from restante.models.sources import REFUSALS, Scheme, Source
 from restante.permissions.roles import Permission
 from restante.sources import manage
-from restante.sources.counts import REFUSAL_WINDOW, REFUSALS
-from restante.sources.schemes import Scheme
+from restante.sources.counts import REFUSAL_WINDOW
+from restante.sources.providers import PROVIDERS
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state, db
 
@@ -137,10 +138,10 @@ def create(session: Session) -> Response:
     scheme = form.scheme.data
     secret = generate_secret(Scheme(scheme)) if scheme in _GENERATED_SECRET_SCHEMES else None
 
-    def add(*, newest_push_only: bool, **fields: Any) -> manage.Source:
+    def add(*, newest_push_only: bool, **fields: Any) -> Source:
         if newest_push_only:
-            fields["supersede_types"] += fields["scheme"].provider.push_types
-        fields["supersede_types"] += fields["scheme"].provider.firing_types
+            fields["supersede_types"] += PROVIDERS[fields["scheme"]].push_types
+        fields["supersede_types"] += PROVIDERS[fields["scheme"]].firing_types
         return manage.create_source(session, current_user.admin, secrets, secret=secret, **fields)
 
     if (source := form.create(add)) is None:
@@ -156,7 +157,7 @@ def create(session: Session) -> Response:
 def show(session: Session, source_id: str) -> ResponseReturnValue:
     """Show a source's URL, set-up steps, delivery counts and settings."""
     source = manage.get_source(session, current_user.admin, source_id)
-    agents = load_recipients(session, source.tenant_id, source.recipients, [source.project])
+    agents = load_recipients(session, source.tenant_id, source.recipients, [source.project.slug])
     return render_template(
         "console/sources/source.html",
         source=source,
@@ -165,7 +166,7 @@ def show(session: Session, source_id: str) -> ResponseReturnValue:
         skipped_recipients=[
             public_id
             for public_id, raw_id in agents.resolve(source.recipients).items()
-            if not agents.can_receive(raw_id, source.project)
+            if not agents.can_receive(raw_id, source.project.slug)
         ],
         refusals=REFUSALS,
         refusal_window=REFUSAL_WINDOW,
@@ -215,15 +216,17 @@ def delete(session: Session, source_id: str) -> Response:
     return redirect(url_for(".index"), 303)
 
 
-def _load_form(session: Session, source: manage.Source) -> SourceForm:
+def _load_form(session: Session, source: Source) -> SourceForm:
     """Return the form for a source, with its recipients by name."""
     names = load_names(session, source.recipients)
-    return SourceForm(source, recipients=[names.get(id_, id_) for id_ in source.recipients])
+    return SourceForm(
+        source,
+        project=source.project.slug,
+        recipients=[names.get(id_, id_) for id_ in source.recipients],
+    )
 
 
-def _render_form(
-    session: Session, form: SourceForm, source: manage.Source | None = None
-) -> Response:
+def _render_form(session: Session, form: SourceForm, source: Source | None = None) -> Response:
     """Render the form that edits `source`, or that creates a source if it is None."""
     return render_form(
         "console/sources/source_form.html",

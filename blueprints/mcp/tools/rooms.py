@@ -15,7 +15,7 @@ from blueprints.mcp.tools.leases import Event
 from blueprints.mcp.tools.publishing import LOOP_STOPPED, REPEATED, load_cause, sending_once
 from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
 from blueprints.mcp.tools.untrusted import Untrusted
-from restante.coordination.rooms import find_room
+from restante.coordination.rooms import get_room
 from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.hops import check_hops
 from restante.permissions.scopes import ScopeAction
@@ -92,7 +92,9 @@ def room_post(
 def _exceeds_loop_limit(context: ToolContext, room_id: str, cause: Event) -> bool:
     """Return whether the events of a post will be quarantined, which the API's response omits."""
     raw_id = decode_id(Prefix.ROOM, room_id)
-    room = context.run(
-        lambda session, agent: find_room(session, agent, raw_id, ScopeAction.PUBLISH)
+    project = context.run(
+        lambda session, agent: agent.projects[
+            get_room(session, agent, raw_id, ScopeAction.PUBLISH).project.slug
+        ]
     )
-    return check_hops(cause["hops"] + 1, room.project) is not None
+    return check_hops(cause["hops"] + 1, project) is not None

@@ -115,7 +115,7 @@ def test_cancelled_job_reports_its_state_and_progress(
 ) -> None:
     quarantine_events(alice, bob, "x", "y")
     created = triager.post(
-        f"{ADMIN}/quarantine/redrive", {"filter": {}, "reason": "r", "stagger_seconds": 60}
+        f"{ADMIN}/quarantine/redrive", {"filter": {}, "reason": "r", "canary": True}
     ).json
     run_bulk_jobs(world)
     ended = triager.post(f"{ADMIN}/jobs/{created['job_id']}/cancel")
@@ -177,8 +177,6 @@ def test_idempotent_repeat_creates_one_job(
         ({"filter": {"failure_signature": "x"}, "reason": "r"}, "/filter/failure_signature"),
         ({"event_ids": [], "reason": "r"}, "/event_ids"),
         ({"event_ids": ["evt_x"], "reason": "r"}, "/event_ids/0"),
-        ({"filter": {}, "reason": "r", "stagger_seconds": -1}, "/stagger_seconds"),
-        ({"filter": {}, "reason": "r", "stagger_seconds": 3601}, "/stagger_seconds"),
         ({"filter": {}, "reason": "r", "dry_run": "no"}, "/dry_run"),
         ({"filter": {}, "reason": "r", "amend": {"payload": {}}}, "/amend"),
         ({"event_ids": ["evt_x"], "reason": "r", "amend": {}}, "/amend/payload"),

@@ -78,7 +78,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
     )
     for which, step in ((active, "approve"), (suspended, "approve"), (suspended, "suspend")):
         assert decided(admin_service, which, step).status_code == 200
-    wanted = {"event_ids": [rejected], "reason": "later", "stagger_seconds": 600}
+    wanted = {"event_ids": [rejected], "reason": "later"}
     job = admin_service.post("admin/quarantine/redrive", wanted)
     assert job.status_code in (200, 201, 202), job.text
     credentials = [

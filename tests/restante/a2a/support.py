@@ -13,7 +13,7 @@ from restante.a2a.agents import Channel
 from restante.a2a.models import CallerMessage
 from restante.a2a.progress import cancel_task
 from restante.a2a.send import send_message
-from restante.a2a.tasks import Task, find_open_events, find_task
+from restante.a2a.tasks import Task, get_task, load_open_events
 from restante.permissions.principal import Principal
 from restante_server.engine_context import FOLLOWERS
 from testkit.factories import AgentInbox
@@ -47,7 +47,7 @@ class A2ATasks:
 
     def load(self, task: Task) -> Task:
         """Return a task as it is stored, without running timers."""
-        return self.inbox.run(lambda session: find_task(session, self.channel, task.public_id))
+        return self.inbox.run(lambda session: get_task(session, self.channel, task.public_id))
 
     def get(self, task: Task) -> Json:
         """Return the JSON of a task as it is stored."""
@@ -62,7 +62,7 @@ class A2ATasks:
         return [get_state(update["statusUpdate"]) for update in updates if "statusUpdate" in update]
 
     def list_open_events(self, task: Task) -> list[bytes]:
-        return sorted(self.inbox.run(lambda session: find_open_events(session, [task.task_id])))
+        return sorted(self.inbox.run(lambda session: load_open_events(session, [task.task_id])))
 
 
 def _parse(value: Any) -> Any:

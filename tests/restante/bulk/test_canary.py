@@ -6,12 +6,11 @@ import pytest
 from sqlalchemy import select
 
 from restante.bulk import jobs, remaining
-from restante.bulk.jobs import BulkAction, JobState
 from restante.bulk.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
 from restante.inbox import cancel
 from restante.inbox.failures import Failure
 from restante.lifecycle import State
-from restante.models.bulk import BulkJob, BulkJobItem
+from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.notifications.presence import write_presence
 from testkit.factories import AgentInbox, pass_time
 from tests.races.verbs import asking
@@ -55,19 +54,6 @@ def test_rest_are_redriven_after_canary_completes(inbox: AgentInbox) -> None:
     job = read(inbox, job_id)
     assert [inbox.state(e) for e in ids[1:]] == [State.CLAIMABLE] * 2
     assert (job.state, job.done, job.stop_reason) == (JobState.COMPLETED, 3, None)
-
-
-def test_stagger_starts_after_canary_completes(inbox: AgentInbox) -> None:
-    ids = poison(inbox, 3)
-    start(inbox, order(EVERYTHING, canary=True, stagger_seconds=60))
-    work_off(inbox)
-    pass_time(inbox.database, 300)
-    inbox.ack(inbox.take_one())
-    run_next_check(inbox)
-    assert inbox.state(ids[1]) is State.QUARANTINED
-    pass_time(inbox.database, 60)
-    work_off(inbox)
-    assert [inbox.state(e) for e in ids[1:]] == [State.CLAIMABLE, State.QUARANTINED]
 
 
 @pytest.mark.parametrize("ends", ["fails", "is quarantined", "is cancelled", "waits"])

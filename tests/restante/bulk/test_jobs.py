@@ -9,11 +9,11 @@ import pytest
 
 from restante.audit.listing import list_entries
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction, JobState
 from restante.bulk.runner import JOB_BATCH_SIZE, lease_job, run_batch
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.lifecycle import State
+from restante.models.bulk import BulkAction, JobState
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.causes import list_groups
 from restante.quarantine.listing import list_quarantined
@@ -71,34 +71,17 @@ def test_job_ignores_events_quarantined_later(inbox: AgentInbox) -> None:
     assert inbox.state(late[0]) is State.QUARANTINED
 
 
-def test_staggered_events_go_one_after_another(inbox: AgentInbox) -> None:
-    ids = poison(inbox, 3)
-    job_id = start(inbox, order(EVERYTHING, stagger_seconds=60))
-    assert work_off(inbox) == 1
-    assert [inbox.state(e) for e in ids] == [
-        State.CLAIMABLE,
-        State.QUARANTINED,
-        State.QUARANTINED,
-    ]
-    assert work_off(inbox) == 0
-    pass_time(inbox.database, 61)
-    assert work_off(inbox) == 1
-    pass_time(inbox.database, 61)
-    assert work_off(inbox) == 1
-    assert (read(inbox, job_id).state, read(inbox, job_id).done) == (JobState.COMPLETED, 3)
-
-
 def test_a_cancelled_job_does_no_more(inbox: AgentInbox) -> None:
     ids = poison(inbox, 2)
-    job_id = start(inbox, order(EVERYTHING, stagger_seconds=60))
-    work_off(inbox)
+    job_id = start(inbox, order(EVERYTHING))
+    inbox.run(lambda s: run_batch(s, job_id, limit=1))
     ended = inbox.run(lambda s: jobs.cancel_job(s, admin_of(inbox.tenant), job_id))
     assert (ended.state, ended.done) == (JobState.CANCELLED, 1)
     pass_time(inbox.database, 3600)
     assert work_off(inbox) == 0
     assert inbox.state(ids[1]) is State.QUARANTINED
     again = inbox.run(lambda s: jobs.cancel_job(s, admin_of(inbox.tenant), job_id))
-    assert again == ended
+    assert (again.state, again.done, again.finished_at) == (ended.state, 1, ended.finished_at)
 
 
 def test_another_worker_resumes_job_after_crash(inbox: AgentInbox) -> None:
@@ -161,13 +144,10 @@ def test_archived_event_is_skipped(inbox: AgentInbox) -> None:
     assert (job.done, job.skipped, job.state) == (0, 2, JobState.COMPLETED)
 
 
-@pytest.mark.parametrize("stagger", [0, 60])
 @pytest.mark.parametrize("action", [BulkAction.REDRIVE, BulkAction.DISCARD])
-def test_event_quarantined_again_is_skipped(
-    inbox: AgentInbox, action: BulkAction, stagger: int
-) -> None:
+def test_event_quarantined_again_is_skipped(inbox: AgentInbox, action: BulkAction) -> None:
     first, other = poison(inbox, 2)
-    job_id = start(inbox, order(EVERYTHING, action, stagger_seconds=stagger))
+    job_id = start(inbox, order(EVERYTHING, action))
     inbox.redrive(first)
     inbox.fail(inbox.take_one())
     work_off(inbox)
@@ -181,8 +161,9 @@ def test_event_quarantined_again_is_skipped(
 
 def test_two_jobs_over_the_same_events_redrive_each_once(inbox: AgentInbox) -> None:
     ids = poison(inbox, 2)
-    job_ids = [start(inbox, order(EVERYTHING, stagger_seconds=pause)) for pause in (60, 0)]
-    work_off(inbox)
+    job_ids = [start(inbox, order(EVERYTHING)) for _ in range(2)]
+    inbox.run(lambda s: run_batch(s, job_ids[0], limit=1))
+    inbox.run(lambda s: run_batch(s, job_ids[1]))
     for event in inbox.take():
         inbox.fail(event)
     pass_time(inbox.database, 61)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from restante.bulk import progress as module
-from restante.bulk.jobs import BulkAction
 from restante.bulk.progress import JobProgress, list_job_progress
+from restante.bulk.runner import run_batch
 from restante.errors import InsufficientScope
+from restante.models.bulk import BulkAction
 from restante.quarantine.selection import FailureFilter
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, admin_of, order, poison, start, work_off
@@ -20,8 +21,8 @@ def job_progress(inbox: AgentInbox, chosen=None, **members) -> list[JobProgress]
 def test_running_job_reports_remaining_matching_events(inbox: AgentInbox) -> None:
     first, *_ = poison(inbox, 3, message="bad")
     (other,) = poison(inbox, 1, message="worse")
-    job_id = start(inbox, order(EVERYTHING, stagger_seconds=60))
-    work_off(inbox)
+    job_id = start(inbox, order(EVERYTHING))
+    inbox.run(lambda s: run_batch(s, job_id, limit=1))
     (progress,) = job_progress(inbox)
     assert progress.job.job_id == job_id
     assert [(left.code, left.message, left.count) for left in progress.remaining] == [
@@ -44,7 +45,7 @@ def test_running_job_reports_remaining_matching_events(inbox: AgentInbox) -> Non
 
 def test_progress_excludes_events_that_left_or_reentered(inbox: AgentInbox) -> None:
     first, second, _ = poison(inbox, 3)
-    start(inbox, order(EVERYTHING, BulkAction.DISCARD, stagger_seconds=60))
+    start(inbox, order(EVERYTHING, BulkAction.DISCARD))
     inbox.discard(first)
     inbox.redrive(second)
     inbox.fail(inbox.take_one())

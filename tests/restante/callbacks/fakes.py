@@ -14,7 +14,7 @@ from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.callbacks.approval import apply_decision
-from restante.callbacks.callbacks import Callback, CallbackMode, CallbackTransition, lock_callback
+from restante.callbacks.callbacks import CallbackTransition, lock_callback
 from restante.callbacks.challenger import Challenger
 from restante.callbacks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, check_callback_url
 from restante.callbacks.relay import Relay
@@ -22,7 +22,7 @@ from restante.callbacks.scheduler import Capacity, DeliveryPermissions
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.policy import Policy
-from restante.models.callbacks import CallbackAttempt
+from restante.models.callbacks import Callback, CallbackAttempt, CallbackMode
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database

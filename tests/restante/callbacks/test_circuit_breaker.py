@@ -7,11 +7,11 @@ import pytest
 from restante.callbacks.circuit_breaker import (
     CIRCUIT_TRANSITIONS,
     MAX_CONCURRENCY,
-    Circuit,
     CircuitEvent,
     is_degraded,
     next_concurrency,
 )
+from restante.models.callbacks import Circuit
 
 MATRIX = """
            turn      answered  failed

@@ -9,12 +9,13 @@ import orjson
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.callbacks.callbacks import CallbackMode, CallbackTransition
+from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import Delivery
 from restante.callbacks.relay import LeaseProgress
 from restante.callbacks.scheduler import Capacity
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
+from restante.models.callbacks import CallbackMode
 from restante_server.jobs.callbacks import WebhookJob
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http

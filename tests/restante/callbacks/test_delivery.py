@@ -11,13 +11,14 @@ from sqlalchemy import delete
 
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks import registration
-from restante.callbacks.callbacks import CallbackMode, CallbackTransition
+from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.delivery import LeaseEnded, prepare_batch
 from restante.callbacks.scheduler import Capacity
 from restante.context import Limits
 from restante.egress.errors import FailureCause
 from restante.instrumentation import EngineMetric
 from restante.models.accounts import GrantedScope
+from restante.models.callbacks import CallbackMode
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.series import sum_counts

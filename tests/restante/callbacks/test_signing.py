@@ -14,16 +14,12 @@ from http_message_signatures import HTTPMessageVerifier, HTTPSignatureKeyResolve
 from joserfc.jwk import OKPKey
 from requests import Request
 
-from restante.callbacks.delivery import (
-    DeliveryOutcome,
-    classify_status,
-    compute_backoff,
-    parse_retry_after,
-)
+from restante.callbacks.delivery import classify_status, compute_backoff, parse_retry_after
 from restante.callbacks.secrets import decode_key
 from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.client import EgressResponse
 from restante.egress.url import parse_url
+from restante.models.callbacks import DeliveryOutcome
 
 KEY = OKPKey.generate_key("Ed25519")
 SECRETS = ["whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"]

@@ -9,9 +9,9 @@ import pytest
 from restante.callbacks.callbacks import (
     STATUS_TRANSITIONS,
     CallbackTransition,
-    Status,
     explain_invalid_transition,
 )
+from restante.models.callbacks import CallbackStatus
 
 # passed, failed: the challenge
 MATRIX = """
@@ -23,18 +23,18 @@ suspended   suspended suspended failed -      rejected -         active removed
 rejected    -         -        failed -       -        -         -      removed
 removed     -         -        -      -       -        -         -      -
 """
-SHORT = {"failed": Status.CHALLENGE_FAILED, "pending": Status.PENDING_APPROVAL}
+SHORT = {"failed": CallbackStatus.CHALLENGE_FAILED, "pending": CallbackStatus.PENDING_APPROVAL}
 SHORT_STEPS = {
     "passed": CallbackTransition.CHALLENGE_PASSED,
     "failed": CallbackTransition.CHALLENGE_FAILED,
 }
 
 
-def state(word: str) -> Status | None:
-    return None if word == "-" else SHORT.get(word) or Status(word)
+def state(word: str) -> CallbackStatus | None:
+    return None if word == "-" else SHORT.get(word) or CallbackStatus(word)
 
 
-def cells() -> list[tuple[Status | None, CallbackTransition, Status | None]]:
+def cells() -> list[tuple[CallbackStatus | None, CallbackTransition, CallbackStatus | None]]:
     head, *lines = [line.split() for line in MATRIX.strip().splitlines()]
     steps = [SHORT_STEPS.get(word) or CallbackTransition(word) for word in head]
     return [
@@ -46,14 +46,14 @@ def cells() -> list[tuple[Status | None, CallbackTransition, Status | None]]:
 
 @pytest.mark.parametrize(("status", "step", "to"), cells())
 def test_transition_leads_to_expected_status(
-    status: Status | None, step: CallbackTransition, to: Status | None
+    status: CallbackStatus | None, step: CallbackTransition, to: CallbackStatus | None
 ) -> None:
     assert STATUS_TRANSITIONS.get((status, step)) is to
 
 
 def test_every_state_and_step_is_in_the_matrix() -> None:
-    assert len(cells()) == len(Status) * len(CallbackTransition)
-    assert set(STATUS_TRANSITIONS.values()) == set(Status)
+    assert len(cells()) == len(CallbackStatus) * len(CallbackTransition)
+    assert set(STATUS_TRANSITIONS.values()) == set(CallbackStatus)
 
 
 def test_only_approve_and_resume_activate_a_callback() -> None:
@@ -64,14 +64,14 @@ def test_only_approve_and_resume_activate_a_callback() -> None:
 
 
 def test_invalid_transition_message_includes_a_remedy() -> None:
-    assert explain_invalid_transition(Status.REJECTED, CallbackTransition.APPROVE) == (
+    assert explain_invalid_transition(CallbackStatus.REJECTED, CallbackTransition.APPROVE) == (
         "The webhook cannot be approved, because its status is rejected. This action requires the "
         "status pending_approval. To request approval again, the agent can change the webhook's "
         "url, mode or projects, or register a new webhook."
     )
     refused = [
         (status, step)
-        for status in Status
+        for status in CallbackStatus
         for step in CallbackTransition
         if STATUS_TRANSITIONS.get((status, step)) is None
     ]

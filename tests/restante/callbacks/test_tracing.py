@@ -8,10 +8,10 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
-from restante.callbacks.callbacks import CallbackMode
 from restante.callbacks.relay import Relay, untraced
 from restante.egress.errors import FailureCause
 from restante.ids import Prefix, encode_id
+from restante.models.callbacks import CallbackMode
 from restante_server.tracing import make_delivery_tracing
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http

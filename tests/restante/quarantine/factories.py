@@ -5,8 +5,9 @@ from __future__ import annotations
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction, BulkRequest
+from restante.bulk.jobs import BulkRequest
 from restante.inbox.failures import Failure
+from restante.models.bulk import BulkAction, BulkJob
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.selection import FailureFilter
 from testkit.factories import AgentInbox, Tenant
@@ -38,7 +39,7 @@ def start(inbox: AgentInbox, wanted: BulkRequest) -> bytes:
     return inbox.run(lambda s: jobs.start_job(s, admin_of(inbox.tenant), wanted))
 
 
-def read(inbox: AgentInbox, job_id: bytes) -> jobs.TriageJob:
+def read(inbox: AgentInbox, job_id: bytes) -> BulkJob:
     return inbox.run(lambda s: jobs.read_job(s, admin_of(inbox.tenant), job_id))
 
 

@@ -8,9 +8,9 @@ import pytest
 from sqlalchemy import update
 
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
+from restante.models.bulk import BulkAction
 from restante.models.inbox import Inbox
 from restante.permissions.roles import PermissionDenied, Role
 from restante.quarantine.redrive import DEDUP_HORIZON

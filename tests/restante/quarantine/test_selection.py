@@ -6,12 +6,12 @@ import pytest
 from sqlalchemy import update
 
 from restante.bulk import jobs
-from restante.bulk.jobs import BulkAction, JobState
 from restante.errors import ValidationFailed
 from restante.ids import new_id
 from restante.inbox import failures
 from restante.lifecycle import State
 from restante.models.accounts import Client
+from restante.models.bulk import BulkAction, JobState
 from restante.models.inbox import Inbox
 from restante.quarantine import selection
 from restante.quarantine.causes import list_groups

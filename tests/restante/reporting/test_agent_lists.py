@@ -10,15 +10,12 @@ from sqlalchemy import insert
 from restante.accounts.clients import Client, find_client
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.callbacks.callbacks import (
-    CallbackTransition,
-    Status,
-    count_callbacks,
-    list_for_review,
-)
-from restante.coordination.memory_listing import MemoryKeyInfo, list_memory, read_value
+from restante.callbacks.callbacks import CallbackTransition, count_callbacks, list_for_review
+from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound, PageTokenInvalid
 from restante.ids import Prefix, encode_id, new_id
+from restante.models.callbacks import CallbackStatus
+from restante.models.coordination import MemoryEntry
 from restante.models.notifications import Node, OpenStream
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
@@ -41,9 +38,9 @@ def machine(inbox: AgentInbox) -> Client:
     return inbox.run(lambda s: find_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
 
 
-def remembered(inbox: AgentInbox, **said: Any) -> list[MemoryKeyInfo]:
+def remembered(inbox: AgentInbox, **said: Any) -> list[MemoryEntry]:
     agent, who = machine(inbox), operator(inbox.tenant)
-    found: list[MemoryKeyInfo] = []
+    found: list[MemoryEntry] = []
     token = None
     while True:
         rows, token = inbox.run(
@@ -62,13 +59,13 @@ def test_memory_is_listed_most_recently_written_first(tenant: Tenant) -> None:
     put(inbox, "a", 22)
     delete(inbox, "b")
     found = remembered(inbox)
-    assert [(one.key, one.deleted, one.version) for one in found] == [
+    assert [(one.entry_key, bool(one.deleted_at), one.revision) for one in found] == [
         ("b", True, 5),
         ("a", False, 4),
         ("c", False, 3),
     ]
     assert found[1].value_bytes == 2
-    assert [one.key for one in remembered(inbox, key="c")] == ["c"]
+    assert [one.entry_key for one in remembered(inbox, key="c")] == ["c"]
     assert remembered(inbox, project="q") == []
     agent, who = machine(inbox), operator(tenant)
     value = inbox.run(lambda s: read_value(s, who, agent, project="p", key="c"))
@@ -119,5 +116,5 @@ def test_callbacks_awaiting_approval_are_listed_separately(tenant: Tenant) -> No
 
     assert listed() == [active[0].id, suspended.id]
     assert listed(agent_id=other.id) == [suspended.id]
-    assert listed(status=Status.ACTIVE) == [active[0].id]
+    assert listed(status=CallbackStatus.ACTIVE) == [active[0].id]
     assert tenant.database.run(lambda s: count_callbacks(s, who)) == 0

@@ -6,8 +6,9 @@ from restante.accounts.members import AdminCaller, create_member, get_member_by_
 from restante.accounts.tenants import list_tenants
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination import assignment_listing
-from restante.coordination.assignments import AssignmentRequest, AssignmentState, assign
+from restante.coordination.assignments import AssignmentRequest, assign
 from restante.lifecycle import Status
+from restante.models.coordination import AssignmentState
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Role
 from restante.quarantine import causes, listing

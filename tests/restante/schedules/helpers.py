@@ -10,8 +10,9 @@ import orjson
 
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id
+from restante.models.schedules import Schedule
 from restante.permissions.principal import Principal
-from restante.schedules.manage import Schedule, create_schedule, get_schedule
+from restante.schedules.manage import create_schedule, get_schedule
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox
@@ -39,7 +40,7 @@ def add_schedule(
     by, event = creator or inbox.tenant.service, inbox.publication(**fields)
     timing: dict[str, Any] = {"cron": cron, "timezone": timezone, "coalesce": coalesce}
     return inbox.run(
-        lambda s: create_schedule(s, by, IN_PROCESS, event, name=new_id().hex(), **timing)
+        lambda s: create_schedule(s, by, IN_PROCESS, event, name=new_id().hex(), **timing).id
     )
 
 

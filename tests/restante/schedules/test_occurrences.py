@@ -272,5 +272,5 @@ def test_only_an_admin_of_the_tenant_manages_the_schedules_of_others(inbox: Agen
     deleted = inbox.run(
         lambda s: manage.delete_schedule(s, as_admin(inbox.tenant), IN_PROCESS, schedule_id)
     )
-    assert [at.hour for at in deleted.list_next_occurrences(3)] == [1, 2, 3]
+    assert deleted.id == schedule_id
     assert tick(inbox) == 0

@@ -16,9 +16,8 @@ import restante
 from restante.errors import NotFound
 from restante.ids import Prefix
 from restante.models import metadata
-from restante.models.sources import Source
+from restante.models.sources import Scheme, Source
 from restante.models.types import ConvertedType
-from restante.sources.schemes import Scheme
 from restante.storage.loading import RowLoader, as_public_id, count_rows, fetch_one
 from restante.storage.statements import CompiledStatement
 from restante.storage.transaction import Database

@@ -21,17 +21,17 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import event
 
-from restante.callbacks.callbacks import CallbackMode
 from restante.callbacks.scheduler import Capacity
 from restante.inbox import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
+from restante.models.callbacks import CallbackMode
+from restante.models.sources import Scheme
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
 from restante.reporting import alerts
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.sources.manage import create_source
-from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
 from restante_server.jobs import base

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import select
 
 from restante.models import metadata
-from restante.sources.schemes import Scheme
+from restante.models.sources import Scheme
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.sources import SECRET

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from restante.models.sources import Scheme
 from restante.permissions.roles import Role
 from restante.sources.counts import REFUSAL_WINDOW
-from restante.sources.schemes import Scheme
 from tests.blueprints.console.login.test_sudo_forms import reauthenticate
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source

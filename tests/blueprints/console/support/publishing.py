@@ -8,9 +8,9 @@ from werkzeug.test import TestResponse
 
 from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
+from restante.models.sources import Scheme
 from restante.permissions.roles import Role
 from restante.sources.manage import create_source
-from restante.sources.schemes import Scheme
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job

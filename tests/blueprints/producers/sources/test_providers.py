@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from restante.models.sources import Scheme
 from restante.sources.providers import PROVIDERS
-from restante.sources.schemes import Scheme
 from tests.blueprints.support.sources import (
     ADMIN_SCOPES,
     OTHER_SECRET,

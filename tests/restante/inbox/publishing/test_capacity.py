@@ -9,7 +9,7 @@ from sqlalchemy import update
 
 from restante import models
 from restante.cache import LRUCache
-from restante.coordination.routing import find_candidates
+from restante.coordination.routing import list_candidates
 from restante.errors import InboxFull
 from restante.inbox.leasing.settle import Ack, Reject
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
@@ -214,7 +214,7 @@ def test_routing_skips_an_agent_only_in_its_full_project(inbox: AgentInbox, tena
     inbox.publish(project="q")
     for slug, why in (("p", None), ("q", "has a full inbox")):
         find = partial(
-            find_candidates,
+            list_candidates,
             tenant_id=tenant.id,
             slug=slug,
             project_id=tenant.projects[slug].id,
