@@ -37,8 +37,6 @@ def include_name(name: str | None, type_: str, _parents: Any) -> bool:
 
 def compare_type(_context: Any, _found: Any, _column: Any, found: Any, wanted: Any) -> bool | None:
     """Return whether two column types differ, or None to let Alembic decide."""
-    if isinstance(wanted, sa.BINARY) and isinstance(found, sa.NUMERIC):
-        return bool(found.precision != wanted.length)  # SQLite reports BINARY(16) as NUMERIC(16).
     if isinstance(wanted, sa.Float) and isinstance(found, sa.DOUBLE):
         return False  # MySQL reports FLOAT(53) as DOUBLE.
     return None
@@ -74,6 +72,9 @@ def run(connection: sa.Connection) -> None:
     if migrate.is_later(found, MIGRATIONS):
         log.warning("The schema has revision %s of a later release. Nothing was changed.", found)
         return
+    dialect: Any = connection.dialect
+    # Otherwise SQLite reports BINARY(16) as NUMERIC(16), and a table that is copied would change.
+    dialect.ischema_names = {"BINARY": sa.BINARY, **dialect.ischema_names}
     journal = Journal(connection)
     context.configure(
         connection=connection,

@@ -11,7 +11,6 @@ from alembic import op
 revision = "0014"
 down_revision = "0013"
 
-ID = sa.BINARY(16)
 NAMES = {
     "operator": "member",
     "restante_incarnation": "restante_database_epoch",
@@ -73,6 +72,10 @@ def rename_tables(before, after) -> None:
         for column in columns:
             op.execute(f"ALTER TABLE {new} RENAME COLUMN {before(column)} TO {after(column)}")
         with op.batch_alter_table(new) as table:
+            if old != new and op.get_bind().dialect.name == "sqlite":  # MySQL's key has no name.
+                primary_key = sa.inspect(op.get_bind()).get_pk_constraint(new)
+                table.drop_constraint(f"pk_{old}", type_="primary")
+                table.create_primary_key(f"pk_{new}", primary_key["constrained_columns"])
             for names in INDEXES.get(key, ()):
                 name = f"ix_restante_{key}_{names.replace(' ', '_')}"
                 table.create_index(op.f(after(name)), after(names).split())
@@ -120,4 +123,4 @@ def upgrade() -> None:
 def downgrade() -> None:
     rename_kind("member", "operator")
     rename_tables(new_name, str)
-    op.add_column("restante_operator", sa.Column("invited_by", ID))
+    op.add_column("restante_operator", sa.Column("invited_by", sa.BINARY(16)))

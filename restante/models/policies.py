@@ -169,7 +169,6 @@ _AUDIT_LOG = NotPruned("The audit log is a hash chain, and deleting an entry wou
 _BY_MODEL: Mapping[type[Model], Policy] = {
     # Accounts
     Tenant: Policy(_NO_TENANT, _CONFIGURATION),
-    Project: Policy(_TENANT, _CONFIGURATION, suspends=True),
     Client: Policy(
         _TENANT,
         NotPruned("A removed agent or service keeps its name, because the audit log refers to it."),
@@ -267,6 +266,8 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     ArrivalMark: Policy(_RECIPIENT, _ONE_PER_AGENT),
     CommitMark: Policy(_NO_TENANT, Job.CLEANUP),
     DatabaseEpoch: Policy(_NO_TENANT, NotPruned("It has exactly one row.")),
+    # A tenant is deleted in this order, and rooms, schedules and sources refer to their project.
+    Project: Policy(_TENANT, _CONFIGURATION, suspends=True),
     # The audit log
     AuditEntry: Policy(_CHAIN, _AUDIT_LOG),
     AuditChain: Policy(_CHAIN, _AUDIT_LOG),

@@ -15,9 +15,12 @@ from typing import Any
 
 from sqlalchemy import (
     Column,
+    LargeBinary,
     RowMapping,
     Table,
+    TableClause,
     and_,
+    column,
     delete,
     exists,
     insert,
@@ -35,6 +38,7 @@ from restante.models.database import CommitMark, DatabaseEpoch
 from restante.models.inbox import Inbox, InboxEvent
 from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.stats import Sample
+from restante.models.types import as_stored
 from restante.operations.epochs import COPYING, current
 from restante.storage.transaction import Database
 
@@ -191,7 +195,8 @@ def _copy_rows(
 
 
 def _insert(session: Session, table: Table, rows: list[dict[str, Any]]) -> None:
-    session.execute(insert(table), rows)
+    columns = (column(c.name, as_stored(c).type) for c in table.c)
+    session.execute(insert(TableClause(table.name, *columns)), rows)
 
 
 def _iter_batches(
@@ -201,7 +206,7 @@ def _iter_batches(
     key = list(table.primary_key)
     limit = BLOB_BATCH_SIZE if any(_is_blob(c) for c in table.c) else BATCH_SIZE
     while True:
-        query = select(table).order_by(*key).limit(limit)
+        query = select(*map(as_stored, table.c)).order_by(*key).limit(limit)
         if after is not None:
             query = query.where(_is_after(key, after))
         rows = session.execute(query).mappings().all()
@@ -227,7 +232,7 @@ def _last_key(session: Session, table: Table) -> Sequence[Any] | None:
 
 
 def _is_blob(column: Column[Any]) -> bool:
-    return column.type.python_type is bytes and getattr(column.type, "length", None) is None
+    return isinstance(column.type, LargeBinary)
 
 
 def _hash_row(row: RowMapping) -> bytes:

@@ -12,6 +12,7 @@ from functools import cache, partial
 from typing import Any
 
 from sqlalchemy import RowMapping, Table, and_, delete, or_, select
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from restante import models
@@ -27,7 +28,7 @@ from restante.models.policies import POLICIES
 from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
 from restante.storage.loading import change_rows
 from restante.storage.tenant_status import TenantStatus
-from restante.storage.transaction import Database
+from restante.storage.transaction import MAX_ATTEMPTS, Database
 
 ProgressReporter = Callable[[Table, int], None]
 """Receives a table and the number of its rows that were just deleted."""
@@ -74,15 +75,17 @@ def delete_tenant(
             for rows in walk(database, path, tenant_id, _list_id_columns(table)):
                 _delete_batch(database, table, rows, report)
     # Transactions that began before the suspension may still add rows, so repeat until none did.
-    while _delete_children(
-        database,
-        models.accounts.Tenant.__table__,
-        [{models.accounts.Tenant.tenant_id: tenant_id}],
-        report,
-    ):
-        pass
-    if database.run(partial(_delete_tenant_row, tenant_id=tenant_id, audit=audit)):
-        report(models.accounts.Tenant.__table__, 1)
+    tenants = models.accounts.Tenant.__table__
+    for attempts_left in reversed(range(MAX_ATTEMPTS)):
+        try:
+            while _delete_children(database, tenants, [{tenants.c.tenant_id: tenant_id}], report):
+                pass
+            if database.run(partial(_delete_tenant_row, tenant_id=tenant_id, audit=audit)):
+                report(tenants, 1)
+            break
+        except IntegrityError:  # A foreign key has found such a row.
+            if not attempts_left:
+                raise
 
 
 def _delete_batch(

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +32,7 @@ from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.migrate import upgrade
 from testkit.factories import AgentInbox, Event, make_tenant
 from tests.blueprints.console.questions.test_default_inbox import find_inbox, log_in
-from tests.blueprints.console.support.browser import make_operator, signed_in
+from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.world import World, open_world
 from tests.browser.pages import pages_of
@@ -45,6 +47,7 @@ ROWS = {
     name: [dict(zip(columns, row, strict=True)) for row in rows]
     for name, (columns, *rows) in SAVED["tables"].items()
 }
+RENAMING = import_module("migrations.versions.0014_one_name_for_each_thing")
 KEPT_ROWS = {
     "restante_credential": column("kind") != "a2a_push",
     "restante_source_count": column("outcome") != "over_quota",
@@ -53,13 +56,22 @@ KEPT_ROWS = {
 CHANGED_COLUMNS = {"restante_refresh_family": "expires_at", "restante_refresh_token": "expires_at"}
 
 
-def read_kept_values(engine: Engine) -> dict[str, Counter[Any]]:
+def get_new_name(name: str) -> str:
+    """Return the current name of a table or column of the first schema."""
+    return RENAMING.new_name(name)
+
+
+def read_kept_values(engine: Engine, spell: Callable[[str], str]) -> dict[str, Counter[Any]]:
     """Return the values in the columns that both the first and the current schema have."""
     values = {}
     with engine.connect() as connection:
-        for name in ROWS.keys() & metadata.tables.keys():
-            kept = ROWS[name][0].keys() - {CHANGED_COLUMNS.get(name)}
-            query = select(*(c for c in metadata.tables[name].c if c.name in kept))
+        for name, (row, *_) in ROWS.items():
+            if (current := metadata.tables.get(get_new_name(name))) is None:
+                continue
+            kept = [
+                c for c in row if get_new_name(c) in current.c and c != CHANGED_COLUMNS.get(name)
+            ]
+            query = select(table(spell(name), *(column(spell(c)) for c in kept)))
             query = query.where(KEPT_ROWS.get(name, true()))
             values[name] = Counter(map(tuple, connection.execute(query)))
     return values
@@ -99,11 +111,11 @@ def test_upgrade_keeps_all_rows_and_the_events_complete(
             connection.execute(old_table.delete())
             connection.execute(old_table.insert(), rows)
     engine.dispose()
-    before = read_kept_values(engine)
+    before = read_kept_values(engine, str)
 
     upgrade(engine, MIGRATIONS)
 
-    after = read_kept_values(engine)
+    after = read_kept_values(engine, get_new_name)
     engine.dispose()
     assert {name for name in before if before[name] != after[name]} == set()
     with open_world(empty_database_url, {"instance": tmp_path}, populate=False) as world:
@@ -113,7 +125,8 @@ def test_upgrade_keeps_all_rows_and_the_events_complete(
         )
         world.tenants["acme"] = ROWS["restante_tenant"][0]["tenant_id"]
         browser = signed_in(world, role=Role.TENANT_ADMIN)
-        for path in pages_of(world.app, Role.TENANT_ADMIN, SAVED["page_values"]):
+        values = {get_new_name(name): value for name, value in SAVED["page_values"].items()}
+        for path in pages_of(world.app, Role.TENANT_ADMIN, values):
             assert browser.get(path).status_code < 500, path
         completed: set[bytes] = set()
         for seconds in (0, 300, 900, 86_400, 900):  # Leases end, and delayed events become due.
@@ -122,7 +135,7 @@ def test_upgrade_keeps_all_rows_and_the_events_complete(
         for job in make_maintenance_jobs(database):
             assert not job.run_once().get("failed"), job.name
         database.clock_offset = timedelta()
-        member = make_operator(world, role=Role.TENANT_ADMIN, email="approver@example.com")
+        member = make_member(world, role=Role.TENANT_ADMIN, email="approver@example.com")
         agent = log_in(world, member)
         question_id = ask(agent, find_inbox(agent))
         reply(signed_in(world, member), question_id)

@@ -22,7 +22,7 @@ from tests.support.schemas import parts
 
 MIGRATIONS = ROOT / "migrations"
 # Only the first release of a minor version may have these. The changelog says to stop all servers.
-OFFLINE_MIGRATIONS = ("0006", "0007")
+OFFLINE_MIGRATIONS = ("0006", "0007", "0014", "0015", "0016")
 
 
 @pytest.fixture(scope="module")

@@ -58,6 +58,7 @@ def parts(engine: Engine, table: str) -> list[str]:
             )
             statements = connection.execute(query, {"table": table}).scalars()
             ddl = "\n".join(map(_split_definitions, statements))
+            ddl = ddl.replace(f'"{table}"', table)  # Renaming a table quotes its name.
         else:
             ddl = connection.exec_driver_sql(f"SHOW CREATE TABLE `{table}`").one()[1]
     ddl = re.sub(r" AUTO_INCREMENT=\d+", "", ddl)
