@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable
 from time import perf_counter
-from typing import Any
 
 from flask import Flask, Response, request
-from jinja2.ext import Extension
 
 from blueprints import console, oauth
 from blueprints.a2a import card as a2a_card
@@ -30,6 +26,7 @@ from restante_server import extensions
 from restante_server.app_root import APP_ROOT
 from restante_server.config import Settings, load_settings
 from restante_server.serving.forwarded import ForwardedMiddleware
+from restante_server.templating import StripIndentation
 
 BLUEPRINTS = (
     agents,
@@ -49,27 +46,6 @@ BLUEPRINTS = (
 )
 
 
-class SyncFlask(Flask):
-    """An application without async views or hooks."""
-
-    def ensure_sync(self, func: Callable[..., Any]) -> Callable[..., Any]:
-        """Return the function. Flask would inspect every hook again for each request."""
-        return func
-
-
-class StripIndentation(Extension):
-    """Remove indentation from template source, which would add up to 20 KB to a page.
-
-    Line breaks stay, and so does the content of `pre` and `textarea` elements.
-    """
-
-    _INDENTATION = re.compile(r"(<(pre|textarea)\b.*?</\2>)|^ +", re.DOTALL | re.MULTILINE)
-
-    def preprocess(self, source: str, name: str | None, filename: str | None = None) -> str:
-        """Return the source without leading spaces. Jinja calls this once per template."""
-        return self._INDENTATION.sub(r"\1", source)
-
-
 def create_app(settings: Settings | None = None, *, local_demo: bool = False) -> Flask:
     """Create the application. Without `settings`, load them from the environment.
 
@@ -77,7 +53,7 @@ def create_app(settings: Settings | None = None, *, local_demo: bool = False) ->
     no environment variable can turn it on.
     """
     settings = settings or load_settings()
-    app = SyncFlask("restante", root_path=str(APP_ROOT), static_folder=None)
+    app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
     app.config["LOCAL_DEMO"] = local_demo

@@ -67,9 +67,9 @@ from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
 from restante_server.fairness.scheduler import (
     Scheduler,
-    end_turn,
     join_group,
     leave_queue,
+    release_permit,
     use_connection,
 )
 from restante_server.metrics import Metrics
@@ -125,7 +125,7 @@ def make_egress(settings: Settings) -> Egress:
         proxy=forward,
     )
     return Egress(
-        settings.egress_policy, resolver=resolver, connect=connector, before_wait=end_turn
+        settings.egress_policy, resolver=resolver, connect=connector, before_wait=release_permit
     )
 
 

@@ -2,7 +2,7 @@
 
 Code logs with the standard `logging` module, so the engine does not depend on structlog:
 
-    log.warning("The job failed.", extra={"tag": "service_failed", "times": 3})
+    log.warning("The job failed.", extra={"tag": "job_failed", "times": 3})
 
 `tag` is the stable name to search for. Pass ids as fields, and never pass payloads or secrets.
 If `logging` reserves a field's name, add an underscore: `name_` is written as `name`.

@@ -13,7 +13,7 @@ from enum import StrEnum
 from restante.auth.access_tokens import Claims
 from restante.ids import new_id
 from restante.notifications.hub import Hub, Subscription
-from restante.notifications.notify import NEW_GRANTS, OUTCOME, Notification
+from restante.notifications.notify import NEW_GRANTS, OUTCOME, InboxSignal
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante_server.client_socket import ClientSocket
 
@@ -97,7 +97,7 @@ class Stream(Subscription):
         """Whether the stream follows an A2A task. It then checks its own authorisation."""
         return OUTCOME in self.project_ids
 
-    def deliver(self, notification: Notification) -> bool:
+    def deliver(self, notification: InboxSignal) -> bool:
         """Handle a notification. New grants bring forward the heartbeat, which reads the scopes."""
         if notification.project_id == NEW_GRANTS and self.subscriber.follows_grants:
             self.heartbeat_at = min(self.heartbeat_at, time.monotonic())

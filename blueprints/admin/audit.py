@@ -16,8 +16,9 @@ from blueprints.api_common.fields import ListQuery, Timestamp
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import Action
-from restante.audit.listing import StoredEntry, list_entries
+from restante.audit.listing import list_entries
 from restante.ids import Prefix, encode_id
+from restante.models import audit
 from restante.permissions.roles import Permission
 
 router = Router(admin, tag="Audit log")
@@ -133,5 +134,9 @@ def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) ->
     return text if agent_id is None else encode_id(Prefix.AGENT, agent_id)
 
 
-def _describe_entry(entry: StoredEntry) -> AuditEntry:
-    return AuditEntry.of(entry, actor={"kind": entry.actor_kind, "id": entry.actor_id})
+def _describe_entry(entry: audit.AuditEntry) -> AuditEntry:
+    return AuditEntry.of(
+        entry,
+        entry_id=entry.public_id,
+        actor={"kind": entry.current_actor_kind, "id": entry.actor_id},
+    )

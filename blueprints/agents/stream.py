@@ -42,7 +42,7 @@ from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, i
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
 from restante.ids import Prefix, decode_id
 from restante.inbox.summary import InboxSummary, load_initial_state
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import to_unix_time
@@ -232,7 +232,7 @@ def subscribe(agent_id: str) -> Response:
         state.streams.limit_to_token(stream, claims.expires_at - to_unix_time(initial.now))
         is_behind = query.after_cursor is not None and query.after_cursor < initial.head
         if is_behind or initial.claimable():
-            stream.deliver(Notification(principal.id, projects[0], initial.head))
+            stream.deliver(InboxSignal(principal.id, projects[0], initial.head))
         if (connection := request.environ.get("gunicorn.socket")) is not None:
             stream.connection = ClientSocket(connection)
     except BaseException:

@@ -7,7 +7,7 @@ tenant, in which client addresses take turns. They reserve no memory in the sche
 A client secret or a console session is verified in the request's own transaction. Such a request
 counts for its tenant if the same credential was accepted before.
 
-A request has one ticket at a time, and every ticket must be closed, or its tenant loses a turn for
+A request has one ticket at a time, and every ticket must be closed, or its tenant loses a permit for
 good. Only `_replace_ticket` may therefore set `current_ticket`.
 """
 
@@ -31,7 +31,7 @@ from restante_server.fairness.scheduler import (
     Scheduler,
     Ticket,
     current_ticket,
-    end_turn,
+    release_permit,
 )
 
 T = TypeVar("T")
@@ -44,10 +44,10 @@ SETTLEMENT_ENDPOINTS = frozenset(
 URGENT_PATHS = ("/oauth/token", "/sign-in", "/health/ready", "/metrics")
 """Anonymous requests to routes that start like this do not wait behind those to other routes."""
 REFUSAL_DELAY_SECONDS = 5.0
-"""The delay of the response to a request that got no turn, so that retries stay cheap."""
+"""The delay of the response to a request that got no permit, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
 PIECES_PER_TURN = 3
-"""How many pieces of a large webhook are hashed between two waits for a turn.
+"""How many pieces of a large webhook are hashed between two waits for a permit.
 
 Waiting before every piece would bring concurrent large pushes close to GitHub's 10-second timeout.
 """
@@ -79,7 +79,7 @@ def admit_caller(
 ) -> T:
     """Identify the caller, then queue the request for its tenant, or as anonymous if that fails.
 
-    Raises the errors of `identify`, and Overloaded if the request does not get its turn in time.
+    Raises the errors of `identify`, and Overloaded if the request does not get its permit in time.
     """
     environ = http_request.environ
     claimant = Owner(UNVERIFIED, environ.get("HTTP_AUTHORIZATION") or environ.get("PATH_INFO"))
@@ -116,7 +116,7 @@ def forget_client() -> None:
 
 
 def read_admitted(read: Callable[[], bytes], max_bytes: int) -> bytes:
-    """Read a request's body when there is memory for it, then wait for the request's turn."""
+    """Read a request's body when there is memory for it, then wait for the request's permit."""
     if (ticket := current_ticket.get()) is None:
         return read()
     reserves = max_bytes > LARGE_BYTES and _TENANT_KEY in request.environ
@@ -124,16 +124,16 @@ def read_admitted(read: Callable[[], bytes], max_bytes: int) -> bytes:
 
 
 def admit_pieces(pieces: Iterator[bytes], member: bytes) -> Iterator[bytes]:
-    """Yield the pieces of an unverified body, waiting for anonymous turns. Members take turns."""
-    end_turn()  # A slow sender must not delay other requests.
+    """Yield the pieces of an unverified body, waiting for anonymous permits. Members take turns."""
+    release_permit()  # A slow sender must not delay other requests.
     ticket = Ticket(app_state().scheduler, Owner(ANONYMOUS, member), Queue.LARGE)
     for number, piece in enumerate(pieces):
         if number % PIECES_PER_TURN == 0:
-            ticket.take_turn()
+            ticket.acquire_permit()
         try:
             yield piece
         finally:
-            ticket.end_turn()
+            ticket.release_permit()
 
 
 def _mark_authenticated(http_request: Request, tenant_id: bytes) -> None:
@@ -149,7 +149,7 @@ def _admit(http_request: Request, owner: Owner | None) -> None:
     _replace_ticket(ticket)
     environ = http_request.environ
     if environ.get("CONTENT_LENGTH") in (None, "", "0") and "HTTP_TRANSFER_ENCODING" not in environ:
-        ticket.take_turn()
+        ticket.acquire_permit()
 
 
 def _make_ticket(http_request: Request, owner: Owner | None) -> Ticket:
@@ -175,11 +175,11 @@ def _finish_request(response: Response) -> Response:
         _replace_ticket(ticket)
     if response.status_code == 401:
         forget_client()
-    if not ticket.has_had_turn:  # A request that is rejected early must not be free to repeat.
+    if not ticket.has_had_permit:  # A request that is rejected early must not be free to repeat.
         with suppress(Overloaded):
-            ticket.take_turn()
+            ticket.acquire_permit()
     parts = response.response
-    if not ticket.has_had_turn:
+    if not ticket.has_had_permit:
         if pause := getattr(request.environ.get("gunicorn.socket"), "pause", None):
             pause(REFUSAL_DELAY_SECONDS)
     elif ticket.owner.tenant == ANONYMOUS:

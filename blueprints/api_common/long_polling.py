@@ -14,7 +14,7 @@ from restante.notifications.hub import Relay
 from restante.notifications.notify import OUTCOME
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
-from restante_server.fairness.scheduler import end_turn
+from restante_server.fairness.scheduler import release_permit
 
 
 def long_poll(
@@ -56,7 +56,7 @@ def long_poll(
                 project_ids = frozenset(_covered_project_ids(call, access))
                 notified = False
                 if project_ids == subscription.project_ids:
-                    end_turn()
+                    release_permit()
                     pause = min(response.recheck_seconds or heartbeat_seconds, heartbeat_seconds)
                     until = min(deadline, attempted_at + pause)
                     notified = subscription.wait(until - time.monotonic())
@@ -130,7 +130,7 @@ def wait_for_outcome(
                 pause = min(deadline - time.monotonic(), heartbeat_seconds)
                 if response.recheck_seconds is not None:
                     pause = min(pause, response.recheck_seconds)
-                end_turn()
+                release_permit()
                 subscription.wait(pause)
                 call.may_wait = time.monotonic() < deadline and not hub.draining
                 call.caller.confirmed = False

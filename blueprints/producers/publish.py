@@ -41,7 +41,7 @@ from restante import errors
 from restante.accounts.names import resolve_agent_id
 from restante.ids import Prefix, decode_id, parse_id
 from restante.inbox.cancel import cancel
-from restante.inbox.publishing import requests
+from restante.inbox.publishing import publish
 from restante.inbox.publishing.presence import MAX_RECIPIENTS_WITH_PRESENCE
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
@@ -138,7 +138,7 @@ def handle_publish(
 ) -> ApiResponse[PublishResponse]:
     """Publish the events in the body. `path_agent_id` is the recipient, if the path names one."""
     messages = list_messages(body)
-    request = requests.PublishRequest(
+    request = publish.PublishRequest(
         producer=call.principal,
         addresses=list_addresses(messages, path_agent_id),
         slugs={message.project for message in messages},
@@ -174,14 +174,14 @@ def _estimate_size(message: AgentPublication) -> int:
 
 @grouped
 def _publish(
-    session: Session, group: Sequence[requests.PublishRequest]
-) -> list[requests.PublishOutcome]:
+    session: Session, group: Sequence[publish.PublishRequest]
+) -> list[publish.PublishOutcome]:
     """Publish a group of requests, and add each recipient's presence to their events."""
-    outcomes = requests.publish_requests(session, group)
+    outcomes = publish.publish_requests(session, group)
     events = [
         event
         for outcome in outcomes
-        if isinstance(outcome, requests.PublishResult)
+        if isinstance(outcome, publish.PublishResult)
         and len({e["recipient_id"] for e in outcome.events}) <= MAX_RECIPIENTS_WITH_PRESENCE
         for event in outcome.events
     ]

@@ -36,7 +36,7 @@ from restante.sources.manage import load_receiving_source
 from restante.sources.places import Headers
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
 from restante_server.extensions import app_state
-from restante_server.fairness.scheduler import end_turn, pace
+from restante_server.fairness.scheduler import pace, release_permit
 
 blueprint = Blueprint("sources", __name__)
 
@@ -91,7 +91,7 @@ def _verify(source_id: bytes) -> _VerifiedRequest:
     headers = {name.lower(): text.encode("latin-1", "replace") for name, text in request.headers}
     if request.content_length is None or request.content_length > END_BYTES:
         load().start_check(headers)  # Reject early. A small body costs less than this extra lookup.
-        end_turn()
+        release_permit()
     start, verifier = next(pieces, b""), load()
     check = verifier.start_check(headers)
     rest = admit_pieces(pieces, source_id) if len(start) > kept else ()

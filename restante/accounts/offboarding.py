@@ -16,7 +16,7 @@ from restante.models.coordination import Room, RoomMember, RoomPost
 from restante.models.inbox import Inbox
 from restante.models.schedules import Schedule
 from restante.storage.clock import database_now
-from restante.storage.transaction import InboxLocked, holds_turn
+from restante.storage.transaction import InboxLocked, holds_permit
 
 CREATOR_INACTIVE = (
     "The schedule's creator was disabled or removed, or is a member who is no longer an admin. To "
@@ -49,7 +49,7 @@ def close_inbox(session: Session, admin: AdminCaller, agent_id: bytes) -> None:
     """
     actor = admin.audit.actor
     lock = select(Inbox.recipient_id).filter_by(recipient_id=agent_id).with_for_update
-    if holds_turn(session) and not session.scalar(lock(skip_locked=True)):
+    if holds_permit(session) and not session.scalar(lock(skip_locked=True)):
         raise InboxLocked(agent_id, lambda retry: retry.scalar(lock()))
     session.execute(update(Inbox).filter_by(recipient_id=agent_id).values(closed=True))
     used = select(Inbox.head + Inbox.scheduled_total).where(Inbox.recipient_id == agent_id)

@@ -18,11 +18,10 @@ from typing import Any
 from sqlalchemy import RowMapping, bindparam, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, AuditContext, AuditOutcome, NewAuditEntry
 from restante.context import context
 from restante.ids import Prefix, encode_id, is_self_test, new_id
-from restante.models.audit import AuditChain
+from restante.models.audit import AuditChain, AuditEntry
 from restante.storage import transaction
 from restante.storage.clock import database_now
 
@@ -32,7 +31,7 @@ PLATFORM_CHAIN_ID = bytes(16)
 GENESIS_HASH = bytes(32)
 """The `previous_hash` of a chain's first entry."""
 
-_PENDING_ENTRIES: transaction.TransactionLocal[list[AuditEntry]] = transaction.TransactionLocal()
+_PENDING_ENTRIES: transaction.TransactionLocal[list[NewAuditEntry]] = transaction.TransactionLocal()
 
 
 def record(
@@ -45,8 +44,8 @@ def record(
     reason: str | None = None,
     outcome: AuditOutcome = AuditOutcome.DONE,
 ) -> None:
-    """Audit an action in the session's transaction. `AuditEntry` describes the arguments."""
-    record_entry(session, AuditEntry(tenant_id, audit, action, target, outcome, reason))
+    """Audit an action in the session's transaction. `NewAuditEntry` describes the arguments."""
+    record_entry(session, NewAuditEntry(tenant_id, audit, action, target, outcome, reason))
 
 
 def record_refusal(
@@ -62,7 +61,7 @@ def record_refusal(
     record(session, tenant_id, audit, action, target, reason=reason, outcome=AuditOutcome.REFUSED)
 
 
-def record_entry(session: Session, entry: AuditEntry) -> None:
+def record_entry(session: Session, entry: NewAuditEntry) -> None:
     """Add an entry that commits or rolls back together with the session's transaction.
 
     It is written by its very last statements. Every audited change in a tenant needs the chain's
@@ -99,9 +98,9 @@ def _write_pending(session: Session) -> None:
     append_entries(session, entries)
 
 
-def append_entries(session: Session, entries: Sequence[AuditEntry]) -> None:
+def append_entries(session: Session, entries: Sequence[NewAuditEntry]) -> None:
     """Lock the chains and write all of the entries now. Operations use `record` instead."""
-    chains: defaultdict[bytes, list[AuditEntry]] = defaultdict(list)
+    chains: defaultdict[bytes, list[NewAuditEntry]] = defaultdict(list)
     for entry in entries:
         if not is_self_test(entry.tenant_id):
             chains[entry.tenant_id or PLATFORM_CHAIN_ID].append(entry)
@@ -109,7 +108,7 @@ def append_entries(session: Session, entries: Sequence[AuditEntry]) -> None:
         _append(session, chain_id, chains[chain_id])
 
 
-def _append(session: Session, chain_id: bytes, entries: Sequence[AuditEntry]) -> None:
+def _append(session: Session, chain_id: bytes, entries: Sequence[NewAuditEntry]) -> None:
     if (end := _lock_chain(session, chain_id)) is None:
         return
     number, previous = end
@@ -145,7 +144,7 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
 
 def _was_deleted(session: Session, tenant_id: bytes) -> bool:
     """Return whether the platform's log records the deletion of this tenant."""
-    query = select(models.audit.AuditEntry.number).filter_by(
+    query = select(AuditEntry.number).filter_by(
         chain_id=PLATFORM_CHAIN_ID,
         target=encode_id(Prefix.TENANT, tenant_id),
         action=Action.TENANT_DELETE.value,
@@ -154,7 +153,7 @@ def _was_deleted(session: Session, tenant_id: bytes) -> bool:
 
 
 def _build_row(
-    chain_id: bytes, number: int, previous: bytes, now: datetime, entry: AuditEntry
+    chain_id: bytes, number: int, previous: bytes, now: datetime, entry: NewAuditEntry
 ) -> dict[str, Any]:
     row = {
         "chain_id": chain_id,
@@ -183,13 +182,11 @@ def _to_json_value(value: Any) -> Any:
 
 
 _HASHED_COLUMNS = tuple(
-    column.name
-    for column in models.audit.AuditEntry.__table__.columns
-    if column.name != "entry_hash"
+    column.name for column in AuditEntry.__table__.columns if column.name != "entry_hash"
 )
 _IS_CHAIN = AuditChain.chain_id == bindparam("chain")
 _LOCK_CHAIN = (
     select(AuditChain.last_number, AuditChain.last_hash).where(_IS_CHAIN).with_for_update()
 )
 _UPDATE_CHAIN = update(AuditChain).where(_IS_CHAIN)
-_APPEND = insert(models.audit.AuditEntry)
+_APPEND = insert(AuditEntry)

@@ -185,7 +185,7 @@ class AuditContext:
 
 
 @dataclass(frozen=True, slots=True)
-class AuditEntry:
+class NewAuditEntry:
     """An action to record in the audit log.
 
     Attributes:

@@ -6,6 +6,7 @@ then uses an index that ends in the number, and all pages cost the same.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -15,29 +16,8 @@ from sqlalchemy.orm import Session
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.audit import AuditEntry
-from restante.storage.loading import RowLoader, as_public_id, fetch_one
+from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
-
-
-@dataclass(frozen=True, slots=True)
-class StoredEntry:
-    """A stored audit entry. `at` is in UTC."""
-
-    entry_id: str
-    at: datetime
-    actor_kind: str
-    actor_id: str | None
-    action: str
-    target: str | None
-    outcome: str
-    reason: str | None
-    address: str | None
-    request_id: str | None
-
-
-_ENTRIES = RowLoader(
-    StoredEntry, AuditEntry.__table__, entry_id=as_public_id(AuditEntry.entry_id, Prefix.AUDIT)
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +28,7 @@ class ChainedEntry:
     public ids of the adjacent entries.
     """
 
-    entry: StoredEntry
-    number: int
-    previous_hash: bytes
-    entry_hash: bytes
+    entry: AuditEntry
     intact: bool
     before: str | None
     after: str | None
@@ -68,7 +45,7 @@ def list_entries(
     target: str | None = None,
     since: datetime | None = None,
     until: datetime | None = None,
-) -> Page[StoredEntry]:
+) -> Page[AuditEntry]:
     """Return a page of a tenant's entries, newest first. The caller must check permissions.
 
     A `tenant_id` of None selects the platform's entries. `since` is inclusive and `until` is
@@ -80,14 +57,17 @@ def list_entries(
     chain_id = tenant_id or PLATFORM_CHAIN_ID
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
     list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
-    query = _ENTRIES.select().where(AuditEntry.chain_id == chain_id)
+    query = select(AuditEntry).where(AuditEntry.chain_id == chain_id)
     for column, value in (
-        (AuditEntry.action, action and str(action)),
         (AuditEntry.actor_id, actor),
         (AuditEntry.target, target),
     ):
         if value is not None:
             query = query.where(column == value)
+    if action is not None:
+        # Hashes cover the words of an entry, so older entries still call a member an operator.
+        spellings = {str(action), re.sub(r"^member\.", "operator.", action)}
+        query = query.where(AuditEntry.action.in_(sorted(spellings)))
     if since is not None:
         first = _first_number_since(session, chain_id, since)
         query = query.where(false() if first is None else AuditEntry.number >= first)
@@ -97,18 +77,15 @@ def list_entries(
     page = fetch_page(
         session, query, list_key, by=AuditEntry.number, limit=limit, token=token, descending=True
     )
-    return page.map(_ENTRIES.build)
+    return page.map(lambda row: row[0])
 
 
 def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> ChainedEntry:
     """Return one of a tenant's entries, or raise NotFound. The caller must check permissions."""
-    query = _ENTRIES.select(
-        AuditEntry.chain_id, AuditEntry.number, AuditEntry.previous_hash, AuditEntry.entry_hash
-    )
     raw, chain_id = decode_id(Prefix.AUDIT, public_id), tenant_id or PLATFORM_CHAIN_ID
     is_entry = and_(AuditEntry.entry_id == raw, AuditEntry.chain_id == chain_id)
-    row = fetch_one(session, query.where(is_entry))
-    intact = entry_hash(row._asdict() | {"entry_id": raw}) == row.entry_hash
+    row = get_or_raise(session, select(AuditEntry).where(is_entry))
+    intact = entry_hash(vars(row)) == row.entry_hash
     neighbors = session.execute(
         select(AuditEntry.number, AuditEntry.entry_id).where(
             AuditEntry.chain_id == row.chain_id,
@@ -120,10 +97,7 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
         for neighbor in neighbors
     }
     return ChainedEntry(
-        _ENTRIES.build(row),
-        row.number,
-        row.previous_hash,
-        row.entry_hash,
+        row,
         intact,
         before=ids.get(-1),
         after=ids.get(1),

@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from restante.audit.chain import append_entries
-from restante.audit.entries import Action, ActorKind, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, ActorKind, AuditOutcome, NewAuditEntry
 from restante.egress.addresses import get_network
 from restante.storage.transaction import Database
 
@@ -49,7 +49,7 @@ class _Allowance(NamedTuple):
     limit: int
 
 
-def _list_allowances(entry: AuditEntry) -> list[_Allowance]:
+def _list_allowances(entry: NewAuditEntry) -> list[_Allowance]:
     """Return the allowances that an entry uses: for identical entries, then for similar ones."""
     actor, is_change = entry.audit.actor, entry.outcome is AuditOutcome.DONE
     # A reused refresh token ends its login, so each of those entries is a separate incident.
@@ -83,8 +83,8 @@ class RepeatSummarizer:
         self._lock = threading.Lock()
         self._started_at = time.monotonic()
         self._written: Counter[_Allowance] = Counter()
-        self._held: dict[_Allowance, tuple[int, AuditEntry]] = {}
-        self._unsaved: list[AuditEntry] = []
+        self._held: dict[_Allowance, tuple[int, NewAuditEntry]] = {}
+        self._unsaved: list[NewAuditEntry] = []
 
     @property
     def is_due(self) -> bool:
@@ -92,11 +92,11 @@ class RepeatSummarizer:
         is_over = time.monotonic() - self._started_at >= WINDOW_SECONDS
         return is_over or len(self._written) >= MAX_COUNTERS or bool(self._unsaved)
 
-    def is_repeat(self, entry: AuditEntry) -> bool:
+    def is_repeat(self, entry: NewAuditEntry) -> bool:
         """Return whether an entry belongs in a summary instead of the log."""
         return any(self._written[each] >= each.limit for each in _list_allowances(entry))
 
-    def count(self, entry: AuditEntry, *, written: bool) -> None:
+    def count(self, entry: NewAuditEntry, *, written: bool) -> None:
         """Count an entry that was written or held back, after its transaction has committed."""
         allowances = _list_allowances(entry)
         with self._lock:

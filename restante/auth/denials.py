@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.enrollment import parse_client_id
 from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record_entry, record_refusal
-from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import Action, AuditContext, AuditOutcome, NewAuditEntry
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.rate_limits import limit_attempts
 from restante.cache import LRUCache
@@ -72,7 +72,7 @@ class DenialRecorder:
 
     def _record(self, denial: DeniedRequest) -> None:
         tenant_id = None if denial.caller_id is None else self._load_tenant_id(denial.caller_id)
-        entry = AuditEntry(
+        entry = NewAuditEntry(
             tenant_id,
             denial.audit,
             denial.action,

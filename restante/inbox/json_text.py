@@ -36,7 +36,7 @@ _SEPARATORS: Any = re.compile(r"[\s,:]*")  # Typed as Any, because it always mat
 _DECODER = json.JSONDecoder()
 
 
-class Member(NamedTuple):
+class JsonMember(NamedTuple):
     """A member of a JSON object, with its parsed value and the text of that value."""
 
     name: str
@@ -81,7 +81,7 @@ def parse_exactly(text: bytes) -> Any:
     return json.loads(text, parse_int=orjson.Fragment, parse_float=orjson.Fragment)
 
 
-def iter_members(text: bytes) -> Iterator[Member]:
+def iter_members(text: bytes) -> Iterator[JsonMember]:
     """Yield the top-level members of a valid JSON object in order, including repeated names."""
     source = text.decode()
     position = source.index("{") + 1
@@ -89,4 +89,4 @@ def iter_members(text: bytes) -> Iterator[Member]:
         name, position = _DECODER.raw_decode(source, position)
         start = _SEPARATORS.match(source, position).end()
         value, position = _DECODER.raw_decode(source, start)
-        yield Member(name, value, source[start:position].encode())
+        yield JsonMember(name, value, source[start:position].encode())

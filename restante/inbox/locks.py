@@ -95,7 +95,7 @@ def lock_rows(
     return {row.event_id: row for result in locked for row in result}
 
 
-def lock_head(session: Session, key: ordering.OrderingKey) -> LockedEvent | None:
+def lock_head(session: Session, key: ordering.LockedKey) -> LockedEvent | None:
     """Lock and return the head event of a locked ordering key, if it has one."""
     if key.head_sequence is None:
         return None

@@ -27,16 +27,15 @@ from sqlalchemy import Subquery, bindparam, select, union_all, update
 from sqlalchemy.dialects import mysql
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.inbox import indexes
 from restante.lifecycle import LockedEvent, State
 from restante.models.accounts import Project
-from restante.models.inbox import BlockedEvent, Inbox, InboxEvent, QueueEntry
+from restante.models.inbox import BlockedEvent, Inbox, InboxEvent, OrderingKey, QueueEntry
 from restante.models.types import not_null
 from restante.storage.application import JoinedTransaction
 from restante.storage.numbering import Numbering
 from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
-from restante.storage.transaction import InboxLocked, holds_turn
+from restante.storage.transaction import InboxLocked, holds_permit
 
 
 class KeyStartRow(NamedTuple):
@@ -71,7 +70,7 @@ class NewHead(NamedTuple):
 
 
 @dataclass(slots=True)
-class OrderingKey:
+class LockedKey:
     """A locked row of `ordering_key`."""
 
     recipient_id: bytes
@@ -101,7 +100,7 @@ OrderingKeyId = tuple[bytes, bytes, bytes]
 """The primary key of an ordering key: recipient id, project id and key hash."""
 
 
-LockedKeys = Mapping[OrderingKeyId, OrderingKey]
+LockedKeys = Mapping[OrderingKeyId, LockedKey]
 
 
 def key_id(event: Any) -> OrderingKeyId:
@@ -131,13 +130,13 @@ def lock_keys(
     *,
     skip_locked: bool = False,
     has_inboxes: bool = False,
-) -> dict[OrderingKeyId, OrderingKey]:
+) -> dict[OrderingKeyId, LockedKey]:
     """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones.
 
     A slow publisher holds a key for as long as its inbox. So a request waits outside its transaction
     (see `InboxLocked`), unless it has locked the inboxes itself and says so with `has_inboxes`.
     """
-    if not (skip_locked or has_inboxes) and holds_turn(session):
+    if not (skip_locked or has_inboxes) and holds_permit(session):
         free = lock_keys(session, ids, skip_locked=True)
         if busy := set(ids) - free.keys():
             raise InboxLocked(min(busy)[0])
@@ -145,13 +144,13 @@ def lock_keys(
     # One statement per key, in one round trip. With several keys in one statement, the database
     # may scan a small table and wait for other rows.
     results = _lock_statement(skip_locked=skip_locked).rows_for_each(session, group_by_key(ids))
-    keys = [OrderingKey(*row) for rows in results for row in rows]
+    keys = [LockedKey(*row) for rows in results for row in rows]
     return {key.id: key for key in keys}
 
 
 def lock_or_create_keys(
     session: Session, ids: Collection[OrderingKeyId]
-) -> dict[OrderingKeyId, OrderingKey]:
+) -> dict[OrderingKeyId, LockedKey]:
     """Lock these keys, and create those that are missing.
 
     The caller must hold the locks of the inbox rows, so that no other transaction creates the same
@@ -160,10 +159,8 @@ def lock_or_create_keys(
     """
     if isinstance(session, JoinedTransaction) and session.connection().dialect.name != "sqlite":
         # Under REPEATABLE READ, locking a missing key would block new keys of other inboxes too.
-        upsert = mysql.insert(models.inbox.OrderingKey).values(
-            list(map(asdict, _build_keys(session, ids)))
-        )
-        session.execute(upsert.on_duplicate_key_update(fence=models.inbox.OrderingKey.fence))
+        upsert = mysql.insert(OrderingKey).values(list(map(asdict, _build_keys(session, ids))))
+        session.execute(upsert.on_duplicate_key_update(fence=OrderingKey.fence))
     keys = lock_keys(session, ids, has_inboxes=True)
     if missing := set(ids) - keys.keys():
         new = _build_keys(session, missing)
@@ -174,9 +171,9 @@ def lock_or_create_keys(
     return keys
 
 
-def _build_keys(session: Session, ids: Collection[OrderingKeyId]) -> list[OrderingKey]:
+def _build_keys(session: Session, ids: Collection[OrderingKeyId]) -> list[LockedKey]:
     """Return new keys, in the order in which `lock_keys` locks them."""
-    keys = [OrderingKey(*id_) for id_ in ids]
+    keys = [LockedKey(*id_) for id_ in ids]
     rows = _KEY_STARTS.rows(session, {"recipients": list({key.recipient_id for key in keys})})
     inboxes = {row.recipient_id: row for row in rows}
     for key in keys:
@@ -187,7 +184,7 @@ def _build_keys(session: Session, ids: Collection[OrderingKeyId]) -> list[Orderi
     return sorted(keys, key=lambda key: (key.project_id, key.key_hash, key.recipient_id))
 
 
-def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
+def save_keys(session: Session, keys: Iterable[LockedKey]) -> None:
     """Save the changes to locked keys."""
     values = [
         {
@@ -242,7 +239,7 @@ def advance_keys(
     return heads
 
 
-def _take_successors(session: Session, keys: Sequence[OrderingKey]) -> list[NewHead]:
+def _take_successors(session: Session, keys: Sequence[LockedKey]) -> list[NewHead]:
     """Make the first blocked event of each key its head, if it has one."""
     results = _NEXT_BLOCKED.rows_for_each(session, [_identify(key) for key in keys])
     first = [(key, row) for key, rows in zip(keys, results, strict=True) for row in rows]
@@ -250,7 +247,7 @@ def _take_successors(session: Session, keys: Sequence[OrderingKey]) -> list[NewH
     return [_make_head(key, row) for key, row in first]
 
 
-def _make_head(key: OrderingKey, row: BlockedEventRow | LockedEvent) -> NewHead:
+def _make_head(key: LockedKey, row: BlockedEventRow | LockedEvent) -> NewHead:
     key.head_sequence = row.sequence_number
     gap = key.count_skipped(not_null(row.ordering_sequence))
     return NewHead(row, key.fence - row.claim_generation, gap)
@@ -271,7 +268,7 @@ def select_open_positions(
 
     Every other position, up to the key's own `ordering_sequence`, is settled or was skipped.
     """
-    event, blocked, key = InboxEvent, BlockedEvent, models.inbox.OrderingKey
+    event, blocked, key = InboxEvent, BlockedEvent, OrderingKey
     is_head = (event.recipient_id == key.recipient_id) & (
         event.sequence_number == key.head_sequence
     )
@@ -280,9 +277,9 @@ def select_open_positions(
         QueueEntry.__table__: indexes.select_events(
             QueueEntry.__table__, event.key_hash, event.ordering_sequence
         ).where(QueueEntry.state == State.QUARANTINED.value),
-        models.inbox.OrderingKey.__table__: select(key.key_hash, event.ordering_sequence)
+        OrderingKey.__table__: select(key.key_hash, event.ordering_sequence)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .join_from(models.inbox.OrderingKey, InboxEvent, is_head)
+        .join_from(OrderingKey, InboxEvent, is_head)
         .where(event.state.not_in([State.QUARANTINED.value, State.COMPLETED.value])),
     }
     return union_all(
@@ -297,7 +294,7 @@ def select_open_positions(
     ).subquery()
 
 
-def _identify(key: OrderingKey) -> dict[str, Any]:
+def _identify(key: LockedKey) -> dict[str, Any]:
     """Return the parameters for `_IS_KEY`."""
     return {"recipient": key.recipient_id, "project": key.project_id, "key": key.key_hash}
 
@@ -305,22 +302,20 @@ def _identify(key: OrderingKey) -> dict[str, Any]:
 @cache
 def _lock_statement(*, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
     return CompiledStatement(
-        select(
-            *(models.inbox.OrderingKey.__table__.c[column.name] for column in fields(OrderingKey))
-        )
-        .with_hint(models.inbox.OrderingKey, "FORCE INDEX (PRIMARY)", "mysql")
+        select(*(OrderingKey.__table__.c[column.name] for column in fields(LockedKey)))
+        .with_hint(OrderingKey, "FORCE INDEX (PRIMARY)", "mysql")
         .where(
-            models.inbox.OrderingKey.recipient_id.in_(bindparam("recipients", expanding=True)),
-            models.inbox.OrderingKey.project_id == bindparam("project"),
-            models.inbox.OrderingKey.key_hash == bindparam("key"),
+            OrderingKey.recipient_id.in_(bindparam("recipients", expanding=True)),
+            OrderingKey.project_id == bindparam("project"),
+            OrderingKey.key_hash == bindparam("key"),
         )
         .with_for_update(skip_locked=skip_locked)
     )
 
 
 _INSERT_KEYS = BulkInsert(
-    models.inbox.OrderingKey,
-    *(c.name for c in models.inbox.OrderingKey.__table__.c if not c.nullable),
+    OrderingKey,
+    *(c.name for c in OrderingKey.__table__.c if not c.nullable),
 )
 _INSERT_BLOCKED = BulkInsert(BlockedEvent, *BlockedEvent.__table__.c.keys())
 _DELETE_BLOCKED = BulkDelete(BlockedEvent)
@@ -348,12 +343,12 @@ _KEY_STARTS = CompiledStatement(
     KeyStartRow,
 )
 _IS_KEY = (
-    models.inbox.OrderingKey.recipient_id == bindparam("recipient"),
-    models.inbox.OrderingKey.project_id == bindparam("project"),
-    models.inbox.OrderingKey.key_hash == bindparam("key"),
+    OrderingKey.recipient_id == bindparam("recipient"),
+    OrderingKey.project_id == bindparam("project"),
+    OrderingKey.key_hash == bindparam("key"),
 )
 _SAVE = CompiledStatement(
-    update(models.inbox.OrderingKey)
+    update(OrderingKey)
     .where(*_IS_KEY)
     .values(
         head_sequence=bindparam("head"),

@@ -9,9 +9,8 @@ import orjson
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.inbox.rows import select_by_event_id
-from restante.models.inbox import InboxEvent
+from restante.models.inbox import EventRun, InboxEvent
 from restante.storage.loading import insert_many
 
 RunReport = Mapping[str, Any]
@@ -20,7 +19,7 @@ RunReport = Mapping[str, Any]
 _TOTALS = ("turns", "input_tokens", "output_tokens", "cost_usd")
 
 
-class EventRun(NamedTuple):
+class ClaimReport(NamedTuple):
     """A report, and the claim that it describes."""
 
     event_id: bytes
@@ -28,25 +27,25 @@ class EventRun(NamedTuple):
     report: RunReport
 
 
-def save_runs(session: Session, runs: Sequence[EventRun]) -> None:
+def save_runs(session: Session, runs: Sequence[ClaimReport]) -> None:
     """Update the reports of locked events that are still claimed.
 
     Each run reports its own running totals, which are added to those of earlier runs. A field
     that a report leaves out keeps its value, except for `step` and `skipped`.
     """
     key, reporter = (
-        models.inbox.EventRun.event_id,
-        models.inbox.EventRun.claim_ref.label("reporter"),
+        EventRun.event_id,
+        EventRun.claim_ref.label("reporter"),
     )
     query = (
         select_by_event_id(InboxEvent.event_id, InboxEvent.recipient_id, InboxEvent.claim_ref)
         .add_columns(
-            models.inbox.EventRun.report,
-            models.inbox.EventRun.earlier,
-            models.inbox.EventRun.claim_generation,
+            EventRun.report,
+            EventRun.earlier,
+            EventRun.claim_generation,
             reporter,
         )
-        .outerjoin(models.inbox.EventRun, key == InboxEvent.event_id)
+        .outerjoin(EventRun, key == InboxEvent.event_id)
         .where(InboxEvent.event_id.in_([run.event_id for run in runs]))
     )
     stored = {row.event_id: row for row in session.execute(query)}
@@ -70,21 +69,21 @@ def save_runs(session: Session, runs: Sequence[EventRun]) -> None:
             inserted.append(values | {"event_id": event_id})
         else:
             updated.append(values | {"event": event_id})
-    insert_many(session, models.inbox.EventRun, inserted)
+    insert_many(session, EventRun, inserted)
     if updated:
-        session.execute(update(models.inbox.EventRun).where(key == bindparam("event")), updated)
+        session.execute(update(EventRun).where(key == bindparam("event")), updated)
 
 
-def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[EventRun]:
+def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[ClaimReport]:
     """Return the reports of these events, with the totals of all attempts."""
-    found = session.execute(
-        select(models.inbox.EventRun.__table__).where(models.inbox.EventRun.event_id.in_(event_ids))
-    )
-    return [EventRun(row.event_id, row.claim_generation, orjson.loads(row.report)) for row in found]
+    found = session.execute(select(EventRun.__table__).where(EventRun.event_id.in_(event_ids)))
+    return [
+        ClaimReport(row.event_id, row.claim_generation, orjson.loads(row.report)) for row in found
+    ]
 
 
 def list_costs(session: Session, agent_id: bytes, limit: int = 500) -> list[float]:
     """Return the costs, in US dollars, that the reports of an agent's newest events state."""
-    query = select(models.inbox.EventRun.report).filter_by(recipient_id=agent_id)
-    reports = session.scalars(query.order_by(models.inbox.EventRun.event_id.desc()).limit(limit))
+    query = select(EventRun.report).filter_by(recipient_id=agent_id)
+    reports = session.scalars(query.order_by(EventRun.event_id.desc()).limit(limit))
     return [report["cost_usd"] for report in map(orjson.loads, reports) if "cost_usd" in report]

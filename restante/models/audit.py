@@ -10,6 +10,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Mapped, mapped_column
 
+from restante.ids import Prefix, encode_id
 from restante.models.base import Model
 from restante.models.types import Hash, Id, Number, ascii_text
 
@@ -57,3 +58,13 @@ class AuditEntry(Model):
         Index(None, "chain_id", "actor_id", "number"),
         Index(None, "chain_id", "at", "number"),
     )
+
+    @property
+    def public_id(self) -> str:
+        """The ID that callers see, `aud_…`."""
+        return encode_id(Prefix.AUDIT, self.entry_id)
+
+    @property
+    def current_actor_kind(self) -> str:
+        """The actor's kind by its current name. The hash covers the name that was stored."""
+        return "member" if self.actor_kind == "operator" else self.actor_kind

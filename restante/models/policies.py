@@ -96,13 +96,13 @@ from restante.models.sources import Source, SourceCount, SourceSecret
 from restante.models.stats import ArrivalMark, InboxHistory, Sample, TenantHistory
 
 
-class Job(StrEnum):
+class PrunedBy(StrEnum):
     """A background job that deletes rows. The value is its name in `restante maintain`."""
 
-    CLEANUP = "pruner"
+    CLEANUP = "cleanup"
     RETENTION = "retention"
     TIMERS = "timers"
-    TRIAGE = "triage"
+    BULK_JOBS = "bulk_jobs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +138,7 @@ class Policy:
     """
 
     owners: tuple[Owner, ...]
-    pruning: Job | NotPruned
+    pruning: PrunedBy | NotPruned
     suspends: bool = False
 
 
@@ -175,96 +175,98 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
         suspends=True,
     ),
     GrantedScope: Policy(_CLIENT, _CONFIGURATION),
-    Credential: Policy(_CLIENT, Job.CLEANUP),
+    Credential: Policy(_CLIENT, PrunedBy.CLEANUP),
     Member: Policy(_TENANT, _CONFIGURATION),
-    SignInLink: Policy(_MEMBER, Job.CLEANUP),
+    SignInLink: Policy(_MEMBER, PrunedBy.CLEANUP),
     Passkey: Policy(_MEMBER, _CONFIGURATION),
     MemberChannel: Policy(_MEMBER, _CONFIGURATION, suspends=True),
-    UsedChallenge: Policy(_NO_TENANT, Job.CLEANUP),
-    MemberSession: Policy(_MEMBER, Job.CLEANUP),
-    OidcTransaction: Policy(_SESSION + _via(SignInLink.link_hash), Job.CLEANUP),
-    FormDraft: Policy(_SESSION + _via(Member.member_id, "session_id"), Job.CLEANUP),
-    FailedAttempt: Policy(_NO_TENANT, Job.CLEANUP),
-    ServerKey: Policy(_NO_TENANT, Job.CLEANUP),
+    UsedChallenge: Policy(_NO_TENANT, PrunedBy.CLEANUP),
+    MemberSession: Policy(_MEMBER, PrunedBy.CLEANUP),
+    OidcTransaction: Policy(_SESSION + _via(SignInLink.link_hash), PrunedBy.CLEANUP),
+    FormDraft: Policy(_SESSION + _via(Member.member_id, "session_id"), PrunedBy.CLEANUP),
+    FailedAttempt: Policy(_NO_TENANT, PrunedBy.CLEANUP),
+    ServerKey: Policy(_NO_TENANT, PrunedBy.CLEANUP),
     # OAuth and signatures
-    Login: Policy(_CLIENT, Job.CLEANUP),
-    RefreshToken: Policy(_via(Login.family_id), Job.CLEANUP),
-    DeviceAuthorization: Policy(_TENANT, Job.CLEANUP),
-    AuthorizationCode: Policy(_TENANT, Job.CLEANUP),
-    OAuthClient: Policy(_NO_TENANT, Job.CLEANUP),
-    UsedAssertion: Policy(_CLIENT, Job.CLEANUP),
-    RevokedToken: Policy(_CLIENT, Job.CLEANUP),
-    SigningKey: Policy(_CLIENT, Job.CLEANUP),
-    SignatureNonce: Policy(_via(SigningKey.key_id), Job.CLEANUP),
+    Login: Policy(_CLIENT, PrunedBy.CLEANUP),
+    RefreshToken: Policy(_via(Login.family_id), PrunedBy.CLEANUP),
+    DeviceAuthorization: Policy(_TENANT, PrunedBy.CLEANUP),
+    AuthorizationCode: Policy(_TENANT, PrunedBy.CLEANUP),
+    OAuthClient: Policy(_NO_TENANT, PrunedBy.CLEANUP),
+    UsedAssertion: Policy(_CLIENT, PrunedBy.CLEANUP),
+    RevokedToken: Policy(_CLIENT, PrunedBy.CLEANUP),
+    SigningKey: Policy(_CLIENT, PrunedBy.CLEANUP),
+    SignatureNonce: Policy(_via(SigningKey.key_id), PrunedBy.CLEANUP),
     # Inboxes and events
     Inbox: Policy(_TENANT, _ONE_PER_AGENT, suspends=True),
-    ScheduledEvent: Policy(_RECIPIENT, Job.TIMERS),
-    InboxEvent: Policy(_RECIPIENT, Job.RETENTION),
-    EventContent: Policy(_RECIPIENT, Job.RETENTION),
-    ArchivedEvent: Policy(_RECIPIENT, Job.RETENTION),
-    KeptPayload: Policy(_EVENT, Job.CLEANUP, suspends=True),
-    EventRun: Policy(_EVENT, Job.RETENTION),
-    EventCopy: Policy(_EVENT, Job.RETENTION),
-    EventFailure: Policy(_TENANT, Job.RETENTION),
-    EventHistory: Policy(_EVENT, Job.RETENTION),
-    EventCorrelation: Policy(_TENANT, Job.RETENTION),
-    QueueEntry: Policy(_RECIPIENT, Job.RETENTION),
-    LeaseEntry: Policy(_RECIPIENT, Job.TIMERS),
-    TimerEntry: Policy(_RECIPIENT, Job.TIMERS),
+    ScheduledEvent: Policy(_RECIPIENT, PrunedBy.TIMERS),
+    InboxEvent: Policy(_RECIPIENT, PrunedBy.RETENTION),
+    EventContent: Policy(_RECIPIENT, PrunedBy.RETENTION),
+    ArchivedEvent: Policy(_RECIPIENT, PrunedBy.RETENTION),
+    KeptPayload: Policy(_EVENT, PrunedBy.CLEANUP, suspends=True),
+    EventRun: Policy(_EVENT, PrunedBy.RETENTION),
+    EventCopy: Policy(_EVENT, PrunedBy.RETENTION),
+    EventFailure: Policy(_TENANT, PrunedBy.RETENTION),
+    EventHistory: Policy(_EVENT, PrunedBy.RETENTION),
+    EventCorrelation: Policy(_TENANT, PrunedBy.RETENTION),
+    QueueEntry: Policy(_RECIPIENT, PrunedBy.RETENTION),
+    LeaseEntry: Policy(_RECIPIENT, PrunedBy.TIMERS),
+    TimerEntry: Policy(_RECIPIENT, PrunedBy.TIMERS),
     OrderingKey: Policy(_RECIPIENT, NotPruned("The counters of a key must never start again.")),
-    BlockedEvent: Policy(_RECIPIENT, Job.RETENTION),
+    BlockedEvent: Policy(_RECIPIENT, PrunedBy.RETENTION),
     InboxOutage: Policy(_RECIPIENT, _ONE_PER_AGENT),
     Presence: Policy(_RECIPIENT, _ONE_PER_AGENT),
     IdempotencyKey: Policy(
         _CLIENT + _via(Source.source_id, "principal_id") + _via(Member.member_id, "principal_id"),
-        Job.CLEANUP,
+        PrunedBy.CLEANUP,
     ),
-    PublicationKey: Policy(_via(Client.principal_id, "producer_id"), Job.CLEANUP),
-    ClaimRecord: Policy(_RECIPIENT, Job.CLEANUP),
-    LeaseLapse: Policy(_RECIPIENT, Job.RETENTION),
-    SupersedeKey: Policy(_RECIPIENT, Job.CLEANUP),
-    BulkJob: Policy(_TENANT, Job.CLEANUP, suspends=True),
-    BulkJobItem: Policy(_via(BulkJob.job_id), Job.TRIAGE),
+    PublicationKey: Policy(_via(Client.principal_id, "producer_id"), PrunedBy.CLEANUP),
+    ClaimRecord: Policy(_RECIPIENT, PrunedBy.CLEANUP),
+    LeaseLapse: Policy(_RECIPIENT, PrunedBy.RETENTION),
+    SupersedeKey: Policy(_RECIPIENT, PrunedBy.CLEANUP),
+    BulkJob: Policy(_TENANT, PrunedBy.CLEANUP, suspends=True),
+    BulkJobItem: Policy(_via(BulkJob.job_id), PrunedBy.BULK_JOBS),
     # Questions
     Answerer: Policy(_AGENT, _CONFIGURATION),
-    Answer: Policy(_EVENT, Job.RETENTION),
+    Answer: Policy(_EVENT, PrunedBy.RETENTION),
     # Coordination
-    Assignment: Policy(_TENANT, Job.CLEANUP, suspends=True),
-    AssignmentEvent: Policy(_ASSIGNMENT, Job.CLEANUP),
-    AssignmentRouting: Policy(_ASSIGNMENT, Job.CLEANUP),
-    AssignmentSticky: Policy(_via(Project.project_id), Job.CLEANUP, suspends=True),
+    Assignment: Policy(_TENANT, PrunedBy.CLEANUP, suspends=True),
+    AssignmentEvent: Policy(_ASSIGNMENT, PrunedBy.CLEANUP),
+    AssignmentRouting: Policy(_ASSIGNMENT, PrunedBy.CLEANUP),
+    AssignmentSticky: Policy(_via(Project.project_id), PrunedBy.CLEANUP, suspends=True),
     AgentMemory: Policy(_AGENT, _ONE_PER_AGENT),
-    MemoryEntry: Policy(_AGENT, Job.RETENTION, suspends=True),
-    Room: Policy(_TENANT, Job.CLEANUP, suspends=True),
+    MemoryEntry: Policy(_AGENT, PrunedBy.RETENTION, suspends=True),
+    Room: Policy(_TENANT, PrunedBy.CLEANUP, suspends=True),
     RoomMember: Policy(
         _ROOM,
         NotPruned("A row is deleted when its agent leaves the room, and rooms have a size limit."),
     ),
-    RoomPost: Policy(_ROOM, Job.CLEANUP, suspends=True),
+    RoomPost: Policy(_ROOM, PrunedBy.CLEANUP, suspends=True),
     Schedule: Policy(_TENANT, _CONFIGURATION, suspends=True),
-    A2ATask: Policy(_TENANT, Job.CLEANUP, suspends=True),
-    A2AEntry: Policy(_TASK, Job.CLEANUP),
-    A2AMessage: Policy(_TASK, Job.CLEANUP),
+    A2ATask: Policy(_TENANT, PrunedBy.CLEANUP, suspends=True),
+    A2AEntry: Policy(_TASK, PrunedBy.CLEANUP),
+    A2AMessage: Policy(_TASK, PrunedBy.CLEANUP),
     # Webhooks
-    Callback: Policy(_TENANT, Job.CLEANUP, suspends=True),
-    CallbackSecret: Policy(_CALLBACK, Job.CLEANUP),
-    CallbackChallenge: Policy(_CALLBACK, Job.CLEANUP),
-    CallbackHost: Policy(_NO_TENANT, Job.CLEANUP),
-    CallbackAttempt: Policy(_CALLBACK, Job.CLEANUP, suspends=True),
-    CallbackResponse: Policy(_CALLBACK, Job.CLEANUP),
+    Callback: Policy(_TENANT, PrunedBy.CLEANUP, suspends=True),
+    CallbackSecret: Policy(_CALLBACK, PrunedBy.CLEANUP),
+    CallbackChallenge: Policy(_CALLBACK, PrunedBy.CLEANUP),
+    CallbackHost: Policy(_NO_TENANT, PrunedBy.CLEANUP),
+    CallbackAttempt: Policy(_CALLBACK, PrunedBy.CLEANUP, suspends=True),
+    CallbackResponse: Policy(_CALLBACK, PrunedBy.CLEANUP),
     Source: Policy(_TENANT, _CONFIGURATION),
-    SourceSecret: Policy(_SOURCE, Job.CLEANUP),
+    SourceSecret: Policy(_SOURCE, PrunedBy.CLEANUP),
     SourceCount: Policy(_SOURCE, NotPruned("Each webhook source has a fixed number of rows.")),
     # Streams and statistics
-    Notification: Policy(_RECIPIENT, Job.CLEANUP),
-    OpenStream: Policy(_RECIPIENT, Job.CLEANUP),
-    Node: Policy(_NO_TENANT, Job.CLEANUP),
-    SubscribeTicket: Policy(_RECIPIENT, Job.CLEANUP),
-    Sample: Policy((Owner("scope", Client.__table__.c.principal_id, Prefix.AGENT),), Job.CLEANUP),
-    TenantHistory: Policy(_TENANT, Job.CLEANUP),
-    InboxHistory: Policy(_RECIPIENT, Job.CLEANUP),
+    Notification: Policy(_RECIPIENT, PrunedBy.CLEANUP),
+    OpenStream: Policy(_RECIPIENT, PrunedBy.CLEANUP),
+    Node: Policy(_NO_TENANT, PrunedBy.CLEANUP),
+    SubscribeTicket: Policy(_RECIPIENT, PrunedBy.CLEANUP),
+    Sample: Policy(
+        (Owner("scope", Client.__table__.c.principal_id, Prefix.AGENT),), PrunedBy.CLEANUP
+    ),
+    TenantHistory: Policy(_TENANT, PrunedBy.CLEANUP),
+    InboxHistory: Policy(_RECIPIENT, PrunedBy.CLEANUP),
     ArrivalMark: Policy(_RECIPIENT, _ONE_PER_AGENT),
-    CommitMark: Policy(_NO_TENANT, Job.CLEANUP),
+    CommitMark: Policy(_NO_TENANT, PrunedBy.CLEANUP),
     DatabaseEpoch: Policy(_NO_TENANT, NotPruned("It has exactly one row.")),
     # A tenant is deleted in this order, and rooms, schedules and sources refer to their project.
     Project: Policy(_TENANT, _CONFIGURATION, suspends=True),

@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Self
 
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.polls import PollGroups
 
 
@@ -38,7 +38,7 @@ class Subscription:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def deliver(self, notification: Notification) -> bool:
+    def deliver(self, notification: InboxSignal) -> bool:
         """Handle a notification for this inbox, and return whether it woke the subscriber."""
         if notification.head is not None and notification.head > self.head:
             self.head = notification.head
@@ -97,7 +97,7 @@ class Relay(Subscription):
         self._target = target
         hub.add(self)
 
-    def deliver(self, notification: Notification) -> bool:
+    def deliver(self, notification: InboxSignal) -> bool:
         """Wake the target if the notification is for one of the projects."""
         if notification.project_id in self.project_ids:
             self._target.request_recheck()
@@ -117,7 +117,7 @@ class Hub:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._subscriptions: dict[bytes, tuple[Subscription, ...]] = {}
-        self.forward: Callable[[Sequence[Notification]], None] | None = None
+        self.forward: Callable[[Sequence[InboxSignal]], None] | None = None
         self.on_wake: Callable[[Subscription], None] | None = None
         self.draining = False
         self.polls = PollGroups()
@@ -146,13 +146,13 @@ class Hub:
             else:
                 self._subscriptions.pop(subscription.recipient_id, None)
 
-    def publish(self, notifications: Sequence[Notification]) -> None:
+    def publish(self, notifications: Sequence[InboxSignal]) -> None:
         """Deliver and forward notifications that this process committed (`EngineContext.on_notify`)."""
         self.deliver(notifications)
         if self.forward is not None:
             self.forward(notifications)
 
-    def deliver(self, notifications: Iterable[Notification]) -> int:
+    def deliver(self, notifications: Iterable[InboxSignal]) -> int:
         """Deliver notifications to this process's subscribers, and return how many woke."""
         woken = 0
         for notification in notifications:
@@ -206,16 +206,16 @@ class Deduplicator:
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._balances: OrderedDict[Notification, tuple[int, float]] = OrderedDict()
+        self._balances: OrderedDict[InboxSignal, tuple[int, float]] = OrderedDict()
         """The direct arrivals minus the rows, and when that balance expires. The oldest is first."""
 
-    def record_direct(self, notifications: Iterable[Notification]) -> None:
+    def record_direct(self, notifications: Iterable[InboxSignal]) -> None:
         """Record notifications that arrived directly."""
         with self._lock:
             for notification in notifications:
                 self._add(notification, 1)
 
-    def filter_new(self, notifications: Iterable[Notification]) -> list[Notification]:
+    def filter_new(self, notifications: Iterable[InboxSignal]) -> list[InboxSignal]:
         """Return the notifications from the table that did not arrive directly."""
         with self._lock:
             return [each for each in notifications if self._add(each, -1) < 0]
@@ -225,7 +225,7 @@ class Deduplicator:
         with self._lock:
             self._balances = OrderedDict((n, b) for n, b in self._balances.items() if b[0] < 0)
 
-    def _add(self, notification: Notification, amount: int) -> int:
+    def _add(self, notification: InboxSignal, amount: int) -> int:
         """Change the balance of a notification, and return it."""
         now, balances = self._clock(), self._balances
         while balances and next(iter(balances.values()))[1] < now:

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.context import context
+from restante.models.notifications import Notification
 from restante.storage.statements import BulkInsert
 from restante.storage.transaction import TransactionLocal, after_commit, before_commit
 
-_PENDING: TransactionLocal[dict[tuple[bytes, bytes], Notification]] = TransactionLocal()
+_PENDING: TransactionLocal[dict[tuple[bytes, bytes], InboxSignal]] = TransactionLocal()
 
 NO_PROJECT = bytes(16)
 """A project id that wakes nobody. Streams still learn the head, so the sweep stays quiet too."""
@@ -29,7 +29,7 @@ NEW_GRANTS = b"\xfe" * 16
 
 
 @dataclass(frozen=True, slots=True)
-class Notification:
+class InboxSignal:
     """A signal that an inbox has claimable events in a project.
 
     `head` is the inbox's highest sequence number, if it is known.
@@ -52,7 +52,7 @@ def notify(
         before_commit(session, _write_pending)
     existing = notifications.get((recipient_id, project_id))
     if existing is None or (head or 0) > (existing.head or 0):
-        notifications[recipient_id, project_id] = Notification(recipient_id, project_id, head)
+        notifications[recipient_id, project_id] = InboxSignal(recipient_id, project_id, head)
 
 
 def notify_outcome(session: Session, subject_id: bytes) -> None:
@@ -76,4 +76,4 @@ def _write_pending(session: Session) -> None:
         after_commit(session, lambda: listener(for_subscribers))
 
 
-_INSERT = BulkInsert(models.notifications.Notification, "recipient_id", "project_id", "head")
+_INSERT = BulkInsert(Notification, "recipient_id", "project_id", "head")

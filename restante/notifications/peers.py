@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 
 log = logging.getLogger("restante.signals")
 
@@ -40,12 +40,12 @@ class LocalPeers:
     so a new peer is discovered within a second.
     """
 
-    def __init__(self, folder: Path, on_receive: Callable[[list[Notification]], None]) -> None:
+    def __init__(self, folder: Path, on_receive: Callable[[list[InboxSignal]], None]) -> None:
         self._folder = folder
         self._on_receive = on_receive
         self._path = folder / f"{os.getpid()}-{secrets.token_hex(4)}{SOCKET_SUFFIX}"
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._queue: dict[Notification, None] = {}
+        self._queue: dict[InboxSignal, None] = {}
         self._has_queued = threading.Event()
         self._stopped = False
         self._peers: list[str] = []
@@ -66,7 +66,7 @@ class LocalPeers:
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
-    def broadcast(self, notifications: Sequence[Notification]) -> None:
+    def broadcast(self, notifications: Sequence[InboxSignal]) -> None:
         """Queue notifications for all peers without blocking. They are dropped if the queue is full."""
         if len(self._queue) < MAX_QUEUED:
             self._queue.update(dict.fromkeys(notifications))
@@ -114,14 +114,14 @@ class LocalPeers:
                 self._on_receive(notifications)
 
 
-def pack(notifications: Sequence[Notification]) -> bytes:
+def pack(notifications: Sequence[InboxSignal]) -> bytes:
     """Encode notifications as a datagram. An unknown head becomes 0, which no event uses."""
     return b"".join(
         _RECORD.pack(item.recipient_id, item.project_id, item.head or 0) for item in notifications
     )
 
 
-def unpack(datagram: bytes) -> list[Notification]:
+def unpack(datagram: bytes) -> list[InboxSignal]:
     """Decode a datagram. Return an empty list if it is malformed."""
     if len(datagram) % _RECORD.size:
         log.warning(
@@ -130,6 +130,6 @@ def unpack(datagram: bytes) -> list[Notification]:
         )
         return []
     return [
-        Notification(recipient_id, project_id, head or None)
+        InboxSignal(recipient_id, project_id, head or None)
         for recipient_id, project_id, head in _RECORD.iter_unpack(datagram)
     ]

@@ -20,10 +20,10 @@ from sqlalchemy import ColumnElement, TextClause, bindparam, delete, func, selec
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.lifecycle import State
+from restante.models.notifications import Notification
 from restante.models.types import Id, Instant
-from restante.notifications.notify import Notification, notify
+from restante.notifications.notify import InboxSignal, notify
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
 from restante.storage.loading import change_rows
@@ -46,7 +46,7 @@ class Tailer:
         self.skipped = False
         """Whether the position was reset, so that earlier notifications may have been missed."""
 
-    def read(self, session: Session) -> dict[int, Notification]:
+    def read(self, session: Session) -> dict[int, InboxSignal]:
         """Return up to 2,000 new rows by id. The position stays until they are passed to `advance`.
 
         The first call starts at the end of the table. So does a call that finds the end before the
@@ -65,9 +65,9 @@ class Tailer:
             return {}
         statement = _NEWER_OR_IN_GAPS if self._gaps else _NEWER
         rows = session.execute(statement, {"last": self._last_id, "missed": list(self._gaps)})
-        return {row[0]: Notification(*row[1:]) for row in rows}
+        return {row[0]: InboxSignal(*row[1:]) for row in rows}
 
-    def advance(self, rows: dict[int, Notification]) -> list[Notification]:
+    def advance(self, rows: dict[int, InboxSignal]) -> list[InboxSignal]:
         """Move the position past the rows that `read` returned, and return their notifications."""
         last = self._last_id or 0
         ids = set(rows)
@@ -85,9 +85,7 @@ class Tailer:
         """Move to an id. Missing ids just before it become gaps, because they may still commit."""
         after = max(after, last - MAX_GAPS)
         recent = session.execute(
-            select(models.notifications.Notification.notification_id).where(
-                models.notifications.Notification.notification_id > after
-            )
+            select(Notification.notification_id).where(Notification.notification_id > after)
         )
         self._last_id, self.skipped = last, True
         self._gaps |= self._find_gaps(after, last, set(recent.scalars()))
@@ -99,11 +97,7 @@ class Tailer:
     def _expire_gaps(self, session: Session) -> None:
         now = self._clock()
         old = [i for i, since in self._gaps.items() if since < now - GAP_TIMEOUT_SECONDS]
-        if (
-            old
-            and _count_rows(session, models.notifications.Notification.notification_id.in_(old))
-            != 0
-        ):
+        if old and _count_rows(session, Notification.notification_id.in_(old)) != 0:
             self._gaps |= dict.fromkeys(old, now)
             return
         for notification_id in old:
@@ -112,7 +106,7 @@ class Tailer:
 
 def _count_rows(session: Session, condition: ColumnElement[bool]) -> int | None:
     """Count the matching rows. Return None if one is locked, which is how an uncommitted row shows."""
-    query = select(func.count()).select_from(models.notifications.Notification).where(condition)
+    query = select(func.count()).select_from(Notification).where(condition)
     try:
         return session.scalar(query.with_for_update(read=True, nowait=True))
     except DBAPIError as error:
@@ -126,21 +120,19 @@ def find_last_id(session: Session) -> int:
     return session.scalar(_MAX_ID) or 0
 
 
-_MAX_ID = select(func.max(models.notifications.Notification.notification_id))
+_MAX_ID = select(func.max(Notification.notification_id))
 _ROWS = (
     select(
-        models.notifications.Notification.notification_id,
-        models.notifications.Notification.recipient_id,
-        models.notifications.Notification.project_id,
-        models.notifications.Notification.head,
+        Notification.notification_id,
+        Notification.recipient_id,
+        Notification.project_id,
+        Notification.head,
     )
-    .order_by(models.notifications.Notification.notification_id)
+    .order_by(Notification.notification_id)
     .limit(MAX_ROWS)
 )
-_IS_NEWER = models.notifications.Notification.notification_id > bindparam("last")
-_IS_IN_GAP = models.notifications.Notification.notification_id.in_(
-    bindparam("missed", expanding=True)
-)
+_IS_NEWER = Notification.notification_id > bindparam("last")
+_IS_IN_GAP = Notification.notification_id.in_(bindparam("missed", expanding=True))
 _NEWER = _ROWS.where(_IS_NEWER)
 _NEWER_OR_IN_GAPS = _ROWS.where(_IS_NEWER | _IS_IN_GAP)
 
@@ -172,16 +164,16 @@ class NotificationPruner:
         while self._checkpoints and self._checkpoints[0][0] + RETENTION_SECONDS <= now:
             self._expired_id = self._checkpoints.popleft()[1]
         until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1, highest - 1)
-        is_old = models.notifications.Notification.notification_id <= until
+        is_old = Notification.notification_id <= until
         # The DELETE would wait for an uncommitted row, and then take it before any tailer.
         if until < lowest or not _count_rows(session, is_old):
             return 0
-        return change_rows(session, delete(models.notifications.Notification).where(is_old))
+        return change_rows(session, delete(Notification).where(is_old))
 
 
 _ID_RANGE = select(
-    func.min(models.notifications.Notification.notification_id),
-    func.max(models.notifications.Notification.notification_id),
+    func.min(Notification.notification_id),
+    func.max(Notification.notification_id),
 )
 
 

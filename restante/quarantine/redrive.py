@@ -110,7 +110,7 @@ def check_safe_to_rerun(
         raise LaterSettled
 
 
-def _count_settled_after(session: Session, key: ordering.OrderingKey, position: int) -> int:
+def _count_settled_after(session: Session, key: ordering.LockedKey, position: int) -> int:
     unsettled = ordering.select_open_positions(key.recipient_id, key.project_id, [key.key_hash])
     query = select(func.count()).where(unsettled.c.ordering_sequence > position)
     return count_positions(position, key.ordering_sequence) - session.execute(query).scalar_one()

@@ -25,6 +25,7 @@ from restante.errors import ValidationFailed
 from restante.inbox import indexes
 from restante.inbox.leasing.settle import Release, settle_many
 from restante.models.inbox import InboxEvent, LeaseEntry
+from restante.models.members import Member
 from restante.models.questions import Answerer
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
@@ -120,7 +121,7 @@ def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Princip
 def _load_answerers(session: Session, agent_id: bytes) -> dict[str, members.Member]:
     rows = session.execute(
         members.select_members()
-        .join(Answerer, Answerer.member_id == models.members.Member.member_id)
+        .join(Answerer, Answerer.member_id == Member.member_id)
         .where(Answerer.agent_id == agent_id)
     )
     return {row.email: members.MEMBERS.build(row) for row in rows}

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any
 
 from restante.errors import ValidationFailed
-from restante.inbox.json_text import Member, iter_members
+from restante.inbox.json_text import JsonMember, iter_members
 from restante.questions.tool_calls import MAX_TARGET_LENGTH, ToolCall
 
 MAX_SUMMARY_LENGTH = 200
@@ -46,7 +46,7 @@ class QuestionContent:
         return decode_string(self.proposal)
 
     @property
-    def plain_fields(self) -> list[Member]:
+    def plain_fields(self) -> list[JsonMember]:
         """The fields of a flat proposal, or none if the proposal can be edited only as a whole."""
         if self.proposal is None or not self.proposal.startswith(b"{"):
             return []
@@ -119,13 +119,15 @@ def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) ->
 
 
 def _parse_call(
-    envelope: Mapping[str, Any] | None, proposal: Member | None, others: Mapping[str, Member]
+    envelope: Mapping[str, Any] | None,
+    proposal: JsonMember | None,
+    others: Mapping[str, JsonMember],
 ) -> ToolCall | None:
     match envelope, proposal, others:
         case (
             {"type": "tool.approval", "producer": {"kind": "agent", "name": asker}},
-            Member(value=dict(arguments), text=text),
-            {"tool": Member(value=str(tool)), "folder": Member(value=str(folder))},
+            JsonMember(value=dict(arguments), text=text),
+            {"tool": JsonMember(value=str(tool)), "folder": JsonMember(value=str(folder))},
         ) if folder and len(tool) <= MAX_TARGET_LENGTH and len(arguments) <= MAX_FIELDS:
             has_repeated_name = any(islice(iter_members(text), len(arguments), None))
             return None if has_repeated_name else ToolCall(asker, tool, folder, arguments)
@@ -137,7 +139,7 @@ def encode_string(text: str) -> bytes:
     return json.dumps(text, ensure_ascii=False).encode(errors="backslashreplace")
 
 
-def edit_fields(fields: Sequence[Member], texts: Sequence[str]) -> bytes:
+def edit_fields(fields: Sequence[JsonMember], texts: Sequence[str]) -> bytes:
     """Return a flat proposal with one typed text for each field, or raise ValidationFailed.
 
     Each value keeps its type, except that text can replace null. Unchanged values keep their bytes.
@@ -151,7 +153,7 @@ def edit_fields(fields: Sequence[Member], texts: Sequence[str]) -> bytes:
     return b"{%b}" % b",".join(map(_serialize_member, edited))
 
 
-def _edit_value(field: Member, text: str, pointer: str) -> bytes:
+def _edit_value(field: JsonMember, text: str, pointer: str) -> bytes:
     if isinstance(field.value, bool):
         if text not in ("true", "false"):
             raise ValidationFailed.at(pointer, "Select Yes or No")
@@ -167,5 +169,5 @@ def _edit_value(field: Member, text: str, pointer: str) -> bytes:
     return text.strip().encode()
 
 
-def _serialize_member(member: Member) -> bytes:
+def _serialize_member(member: JsonMember) -> bytes:
     return encode_string(member.name) + b":" + member.text

@@ -60,7 +60,7 @@ class Message:
     archived: bool
     error: Mapping[str, Any] | None
     answered_by: AnsweredBy | None
-    content: event_detail.EventContent | None
+    content: event_detail.VisibleContent | None
 
     def measure_wait(self, now: datetime) -> timedelta:
         """Return the time from becoming available to the first claim, the end or `now`."""

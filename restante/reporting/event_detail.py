@@ -141,7 +141,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
 
 
 @dataclass(frozen=True, slots=True)
-class EventContent:
+class VisibleContent:
     """An event's payload, result and progress as JSON, after redaction.
 
     Attributes:
@@ -157,7 +157,7 @@ class EventContent:
     trace: str | None = None
 
 
-def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventContent:
+def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -> VisibleContent:
     """Return the content that the administrator may see, and audit the read if there is any.
 
     Redaction rules describe payloads, so any rule withholds the result, progress and stack trace.
@@ -176,13 +176,13 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
 
 def load_content(
     session: Session, found: rows.LocatedEvent, rules: tuple[str, ...]
-) -> EventContent:
+) -> VisibleContent:
     """Return an event's content after redaction by `rules`. The caller audits the read."""
     row, stored = found.row, _load_payload(session, found)
     payload = None if stored is None else redact_payload(stored, row.envelope, rules)
     if rules:
-        return EventContent(payload, None, None, rules)
-    return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
+        return VisibleContent(payload, None, None, rules)
+    return VisibleContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
 
 
 def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -> bytes | None:

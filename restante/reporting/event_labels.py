@@ -13,7 +13,7 @@ from restante.accounts.members import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, decode_id
 from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id
-from restante.inbox.runs import EventRun, load_runs
+from restante.inbox.runs import ClaimReport, load_runs
 from restante.inbox.timeline import TimelineKind
 from restante.lifecycle import SUPERSEDED
 from restante.models.inbox import EventContent, EventHistory, InboxEvent
@@ -29,7 +29,7 @@ class EventLabel:
     """An event's title unless it is redacted, its run, and how it ended."""
 
     title: str | None = None
-    run: EventRun | None = None
+    run: ClaimReport | None = None
     is_superseded: bool = False
     is_declined: bool = False
 

@@ -14,7 +14,6 @@ from datetime import datetime
 from sqlalchemy import Subquery, select, union_all
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.members import AdminCaller
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
@@ -27,6 +26,7 @@ from restante.models.inbox import (
     EventCorrelation,
     EventFailure,
     Inbox,
+    InboxEvent,
     LeaseEntry,
     QueueEntry,
     ScheduledEvent,
@@ -36,7 +36,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter, EventKey
-from restante.reporting.inbox_events import InboxEvent, build_event
+from restante.reporting.inbox_events import ListedEvent, build_event
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
@@ -67,7 +67,7 @@ class EventPage:
         searched_to: The time that the search reached, if a limit ended the page early.
     """
 
-    events: list[InboxEvent]
+    events: list[ListedEvent]
     next_page_token: str | None = None
     searched_to: datetime | None = None
 
@@ -109,11 +109,7 @@ def find_matches(
     query = select_in_order(tenant_id, filters, after, by_id=candidates is not None)
     conditions = filters.conditions(database_now(session))
     if candidates is not None:
-        index = (
-            "uq_restante_agent_inbox_event_id"
-            if table is models.inbox.InboxEvent.__table__
-            else "PRIMARY"
-        )
+        index = "uq_restante_agent_inbox_event_id" if table is InboxEvent.__table__ else "PRIMARY"
         query = (
             query.join_from(candidates, table, table.c.event_id == candidates.c.event_id)
             .with_hint(table, f"FORCE INDEX ({index})", "mysql")
@@ -138,7 +134,7 @@ def select_in_order(
     """
     table, event = filters.table, filters.table.c
     owner = "tenant_id" if filters.recipient_id is None else "recipient_id"
-    at = event.available_at if table is models.inbox.InboxEvent.__table__ else event.due_at
+    at = event.available_at if table is InboxEvent.__table__ else event.due_at
     index = f"ix_{table.name}_{owner}_{at.name}_event_id"
     query: AnySelect = select(at, event.event_id)
     in_scope = event[owner] == (filters.recipient_id or tenant_id)
@@ -208,8 +204,8 @@ def _find_candidates(session: Session, tenant_id: bytes, filters: EventFilter) -
         states = PENDING_STATES if filters.status is Status.PENDING else ()
         queues = [(indexes.select_in_states(state), QueueEntry.__table__) for state in states]
         parts = [
-            query.join(models.inbox.InboxEvent, indexes.is_event_of(entries))
-            .with_only_columns(models.inbox.InboxEvent.event_id)
+            query.join(InboxEvent, indexes.is_event_of(entries))
+            .with_only_columns(InboxEvent.event_id)
             .where(Inbox.tenant_id == tenant_id)
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
             for query, entries in ((leases, LeaseEntry.__table__), *queues)
@@ -247,11 +243,11 @@ def _list_key(admin: AdminCaller, filters: EventFilter) -> tuple[str, ...]:
 
 def load_events(
     session: Session, filters: EventFilter, keys: Sequence[EventKey]
-) -> list[InboxEvent]:
+) -> list[ListedEvent]:
     """Load the events that `find_matches` has found, leaving out those that have moved since."""
     if not keys:
         return []
-    table, query = models.inbox.InboxEvent.__table__, _EVENTS
+    table, query = InboxEvent.__table__, _EVENTS
     if filters.status is Status.SCHEDULED:
         table, query = (
             ScheduledEvent.__table__,
@@ -263,4 +259,4 @@ def load_events(
     return [build_event(row, now) for key in keys if (row := rows.get(key.event_id))]
 
 
-_EVENTS = join_content(select_by_event_id(models.inbox.InboxEvent.__table__, EventContent.envelope))
+_EVENTS = join_content(select_by_event_id(InboxEvent.__table__, EventContent.envelope))

@@ -11,7 +11,6 @@ import orjson
 from sqlalchemy import ColumnElement, SQLColumnExpression, and_, or_, select, union_all
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.clients import Client
 from restante.accounts.members import AdminCaller
 from restante.ids import Prefix, encode_id
@@ -28,7 +27,14 @@ from restante.lifecycle import (
     effective_state,
 )
 from restante.models.accounts import Project
-from restante.models.inbox import EventContent, Inbox, LeaseEntry, QueueEntry, ScheduledEvent
+from restante.models.inbox import (
+    EventContent,
+    Inbox,
+    InboxEvent,
+    LeaseEntry,
+    QueueEntry,
+    ScheduledEvent,
+)
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.reporting.event_filter import EventKey
@@ -37,11 +43,11 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
 
-_NUMBER = models.inbox.InboxEvent.sequence_number
+_NUMBER = InboxEvent.sequence_number
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InboxEvent:
+class ListedEvent:
     """An event in a list. A scheduled event has no sequence number. Times are in UTC.
 
     Attributes:
@@ -101,7 +107,7 @@ def list_events(
     token: str | None = None,
     newest_first: bool = True,
     only_delayed: bool = False,
-) -> pagination.Page[InboxEvent]:
+) -> pagination.Page[ListedEvent]:
     """Return a page of an inbox's events.
 
     Events that have no sequence number yet count as the newest, in the order of their due time.
@@ -147,7 +153,7 @@ def list_leases(
     limit: int,
     consumer: str | None = None,
     generations: Mapping[bytes, int] | None = None,
-) -> list[InboxEvent]:
+) -> list[ListedEvent]:
     """Return an agent's events that have a live lease, oldest first.
 
     `consumer` selects the leases of one consumer, and "" those of unnamed consumers.
@@ -158,13 +164,13 @@ def list_leases(
     query = indexes.select_events(
         LeaseEntry.__table__,
         _NUMBER,
-        models.inbox.InboxEvent.event_id,
-        models.inbox.InboxEvent.claim_generation,
+        InboxEvent.event_id,
+        InboxEvent.claim_generation,
     ).where(LeaseEntry.recipient_id == agent.id, LeaseEntry.due_at > now)
     if consumer is not None:
         query = query.where(claimed_by(consumer))
     if generations:
-        query = query.where(models.inbox.InboxEvent.event_id.in_(list(generations)))
+        query = query.where(InboxEvent.event_id.in_(list(generations)))
     found = session.execute(query.order_by(_NUMBER).limit(limit))
     numbers = [row.sequence_number for row in found]
     rows = _load_events(session, _Range(agent.id, descending=False, limit=limit), numbers)
@@ -220,7 +226,7 @@ def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
     query = _select_numbers(session, page.recipient_id, *states)
     number = query.selected_columns.sequence_number
     if states == [State.DELAYED]:  # Leave out the events that wait for an answer.
-        ended_by = select_by_pk(models.inbox.InboxEvent.claim_ended_by)
+        ended_by = select_by_pk(InboxEvent.claim_ended_by)
         ended_by = ended_by.filter_by(recipient_id=page.recipient_id, sequence_number=number)
         query = query.where(ended_by.scalar_subquery() != ClaimEnd.ASKED)
     if page.after is not None:
@@ -231,9 +237,9 @@ def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
 def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> Sequence[Any]:
     if not numbers:
         return []
-    query = join_content(
-        select_by_pk(models.inbox.InboxEvent.__table__, EventContent.envelope)
-    ).where(models.inbox.InboxEvent.recipient_id == page.recipient_id, _NUMBER.in_(numbers))
+    query = join_content(select_by_pk(InboxEvent.__table__, EventContent.envelope)).where(
+        InboxEvent.recipient_id == page.recipient_id, _NUMBER.in_(numbers)
+    )
     return session.execute(page.read(query, _NUMBER)).all()
 
 
@@ -258,13 +264,13 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> S
     return session.execute(query).all()
 
 
-def build_event(row: Any, now: datetime) -> InboxEvent:
+def build_event(row: Any, now: datetime) -> ListedEvent:
     """Build an event from a row of `agent_inbox`, or of `scheduled_event` with fewer columns."""
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
     is_claimed = state is State.CLAIMED
     key = EventKey(row.available_at, row.event_id, getattr(row, "sequence_number", None))
-    return InboxEvent(
+    return ListedEvent(
         key=key,
         event_id=encode_id(Prefix.EVENT, row.event_id),
         recipient_id=encode_id(Prefix.AGENT, row.recipient_id),

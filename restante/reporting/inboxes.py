@@ -55,7 +55,7 @@ from restante.models.inbox import (
     Presence,
     ScheduledEvent,
 )
-from restante.models.notifications import Node
+from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -155,12 +155,12 @@ def _select_streams(agent_id: Any, alive_since: Any) -> Select[Any, Any, Any]:
     """Select an agent's streams on the server processes that were seen after `alive_since`."""
     return (
         select(
-            models.notifications.OpenStream.opened_at,
-            models.notifications.OpenStream.node_id,
+            OpenStream.opened_at,
+            OpenStream.node_id,
             Node.seen_at,
         )
-        .join(Node, Node.node_id == models.notifications.OpenStream.node_id)
-        .where(models.notifications.OpenStream.recipient_id == agent_id, Node.seen_at > alive_since)
+        .join(Node, Node.node_id == OpenStream.node_id)
+        .where(OpenStream.recipient_id == agent_id, Node.seen_at > alive_since)
     )
 
 
@@ -354,7 +354,7 @@ MAX_STREAMS = 50
 
 
 @dataclass(frozen=True, slots=True)
-class OpenStream:
+class StreamSummary:
     """An open stream. `node` is an opaque id of the server process that serves it."""
 
     opened_at: datetime
@@ -362,11 +362,9 @@ class OpenStream:
     node_seen_at: datetime
 
 
-def list_streams(session: Session, admin: AdminCaller, agent: Client) -> list[OpenStream]:
+def list_streams(session: Session, admin: AdminCaller, agent: Client) -> list[StreamSummary]:
     """Return the open streams of one of the tenant's agents, oldest first."""
     admin.require(Permission.EVENTS_READ)
     streams = _select_streams(agent.id, database_now(session) - NODE_TIMEOUT)
-    rows = session.execute(
-        streams.order_by(models.notifications.OpenStream.opened_at).limit(MAX_STREAMS)
-    )
-    return [OpenStream(row.opened_at, row.node_id.hex()[-8:], row.seen_at) for row in rows]
+    rows = session.execute(streams.order_by(OpenStream.opened_at).limit(MAX_STREAMS))
+    return [StreamSummary(row.opened_at, row.node_id.hex()[-8:], row.seen_at) for row in rows]

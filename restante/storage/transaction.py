@@ -72,7 +72,7 @@ class TransactionState:
     Attributes:
         attempt: How often the transaction has been retried: 0 the first time it runs.
         may_wait: Whether the transaction may wait for an inbox that is locked.
-        holds_turn: Whether its request must give up its turn before such a wait.
+        holds_permit: Whether its request must give up its permit before such a wait.
         before_commit: Hooks that write just before COMMIT, in order.
         before_commit_last: Hooks that write after all of `before_commit`.
         after_commit: Best-effort callbacks that run after COMMIT.
@@ -82,7 +82,7 @@ class TransactionState:
 
     attempt: int = 0
     may_wait: bool = True
-    holds_turn: bool = False
+    holds_permit: bool = False
     before_commit: list[Callable[[Session], None]] = field(default_factory=list)
     before_commit_last: list[Callable[[Session], None]] = field(default_factory=list)
     after_commit: list[Callable[[], None]] = field(default_factory=list)
@@ -131,14 +131,14 @@ def may_wait(session: Session) -> bool:
     return state is None or state.may_wait
 
 
-def holds_turn(session: Session) -> bool:
+def holds_permit(session: Session) -> bool:
     """Return whether this transaction must raise `InboxLocked` instead of waiting for an inbox."""
     state: TransactionState | None = session.info.get(TransactionState)
-    return state is not None and state.holds_turn
+    return state is not None and state.holds_permit
 
 
 class InboxLocked(Exception):
-    """A request to roll back, queue for an inbox without a turn or a connection, and run again.
+    """A request to roll back, queue for an inbox without a permit or a connection, and run again.
 
     Args:
         inbox_id: The inbox whose row or ordering key another transaction has locked.
@@ -224,8 +224,8 @@ class Database:
         marks_commits: Whether transactions on MySQL and MariaDB leave a mark, from which servers
             can tell that a commit was lost. See `mysql.lost_commits`.
         gate: Returns a context manager that is held for as long as `run` needs a connection. Its
-            value says whether the caller holds a turn, which other requests may be waiting for.
-        on_postponed: Called before the caller waits for a locked inbox. It must give up the turn.
+            value says whether the caller holds a permit, which other requests may be waiting for.
+        on_postponed: Called before the caller waits for a locked inbox. It must give up the permit.
         session_factory: Called with `bind` and `info` to create an empty session for each attempt.
     """
 
@@ -285,10 +285,10 @@ class Database:
             OutcomeUnknown: The connection broke during COMMIT.
         """
         try:
-            with self._gate() as has_turn:
+            with self._gate() as has_permit:
                 if self._sqlite_lock is None:
                     result, session = self._run_with_retries(
-                        work, delivery=delivery, wait=wait, has_turn=bool(wait and has_turn)
+                        work, delivery=delivery, wait=wait, has_permit=bool(wait and has_permit)
                     )
                 elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
                     try:
@@ -351,12 +351,12 @@ class Database:
         *,
         delivery: bool,
         wait: bool,
-        has_turn: bool = False,
+        has_permit: bool = False,
     ) -> tuple[T, Session]:
         started_at = time.monotonic()
         retries = 0
         while True:
-            state = TransactionState(retries, may_wait=wait, holds_turn=has_turn)
+            state = TransactionState(retries, may_wait=wait, holds_permit=has_permit)
             session = self.new_session(state, delivery=delivery)
             try:
                 result = self._run_and_commit(session, work)

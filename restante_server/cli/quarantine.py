@@ -28,7 +28,7 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Role
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.event_detail import EventContent, inspect_event, read_content
+from restante.reporting.event_detail import VisibleContent, inspect_event, read_content
 from restante.reporting.event_labels import load_labels
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
@@ -176,7 +176,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     The audit log records that you read the payload.
     """
 
-    def work(session: Session, admin: AdminCaller) -> tuple[dict[str, Any], EventContent]:
+    def work(session: Session, admin: AdminCaller) -> tuple[dict[str, Any], VisibleContent]:
         raw_id = decode_id(Prefix.EVENT, event_id)
         try:
             event = inspect_event(session, admin, raw_id)
@@ -207,7 +207,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     )
 
 
-def _format_payload(content: EventContent) -> str:
+def _format_payload(content: VisibleContent) -> str:
     """Return the payload as one line of JSON that is safe to print, with redacted values named."""
     text = "null" if content.payload is None else content.payload.read().decode(errors="replace")
     text = _REDACTED_VALUE.sub(lambda match: json.dumps(f"[redacted: {match[1]}]"), text)

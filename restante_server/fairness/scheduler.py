@@ -3,10 +3,10 @@
 Every request has a `Ticket` that names its tenant. With it, the request
 
 1. reserves memory for a large body before reading it,
-2. waits for a turn before parsing or querying, and
+2. waits for a permit before parsing or querying, and
 3. takes its connections from a pool that no tenant or principal can use up.
 
-A request gives up its turn while it waits for its client, a notification, an inbox or another server.
+A request gives up its permit while it waits for its client, a notification, an inbox or another server.
 """
 
 from __future__ import annotations
@@ -64,14 +64,14 @@ ACTIVE_SECONDS = 5.0
 """How long after its last request a tenant counts as active."""
 
 MAX_WAIT_SECONDS = 10.0
-"""The longest wait for memory or for a turn."""
+"""The longest wait for memory or for a permit."""
 CONNECTION_WAIT_SECONDS = 1.0
 YIELD_SECONDS = 0.000_001
 """Any sleep above zero makes gevent look at the other sockets."""
 SLICE_SECONDS, PAUSE_SECONDS = 0.02, 0.001
 """The CPU time after which `pace` pauses, and the length of the pause."""
 GIVE_WAY_SECONDS = dict.fromkeys(Queue, 0.03) | {Queue.LARGE: 0.002}
-"""The delay of a turn, see `must_give_way`. A large webhook source needs over a hundred turns."""
+"""The delay of a permit, see `must_give_way`. A large webhook needs over a hundred permits."""
 ANONYMOUS_DELAY_FACTOR = 5
 MIN_ANONYMOUS_DELAY_SECONDS, MAX_ANONYMOUS_DELAY_SECONDS = 0.02, 0.5
 LARGE_BYTES = 64 * 1024
@@ -107,23 +107,23 @@ def use_connection(*, is_sqlite: bool) -> AbstractContextManager[bool | None]:
     return nullcontext() if ticket is None else ticket.use_connection()
 
 
-def end_turn() -> None:
-    """Give up the current request's turn before a long wait. Its next transaction takes a new one."""
+def release_permit() -> None:
+    """Give up the current request's permit before a long wait. Its next transaction takes a new one."""
     if (ticket := current_ticket.get()) is not None:
-        ticket.end_turn()
+        ticket.release_permit()
 
 
 def join_group() -> Hashable:
-    """Wait for the current request's turn, and return the key of those it may share a commit with."""
+    """Wait for the current request's permit, and return the key of those it may share a commit with."""
     ticket = current_ticket.get()
     if ticket is None:
         return None
-    ticket.take_turn()
+    ticket.acquire_permit()
     return ticket.owner.tenant, ticket.queue is Queue.LARGE
 
 
 def leave_queue() -> None:
-    """Let the current request finish without a turn, so that its wait for an inbox delays no others."""
+    """Let the current request finish without a permit, so that its wait for an inbox delays no others."""
     if (ticket := current_ticket.get()) is not None:
         ticket.leave_queue()
 
@@ -144,7 +144,7 @@ class Scheduler:
     def __init__(
         self, *, connections: int, max_body_bytes: int, on_wait: Callable[[str, float, bool], None]
     ) -> None:
-        self.turns = {
+        self.permits = {
             queue: FairSemaphore(MAX_RUNNING, partial(self._get_share, share))
             for queue, share in SHARES.items()
         }
@@ -170,10 +170,10 @@ class Scheduler:
 
     def must_give_way(self, tenant: bytes, queue: Queue) -> bool:
         """Return whether a tenant has a backlog while another, which has none, runs a request."""
-        if tenant == UNVERIFIED or not self.turns[queue].count_waiting(tenant):
+        if tenant == UNVERIFIED or not self.permits[queue].count_waiting(tenant):
             return False
         return any(
-            pool.find_served_tenants() - {tenant, *_STAND_INS} for pool in self.turns.values()
+            pool.find_served_tenants() - {tenant, *_STAND_INS} for pool in self.permits.values()
         )
 
     def acquire(
@@ -207,19 +207,19 @@ class Ticket:
 
     def __init__(self, scheduler: Scheduler, owner: Owner, queue: Queue = Queue.NORMAL) -> None:
         self._scheduler, self.owner, self.queue = scheduler, owner, queue
-        self.needs_turn = True
-        self.has_had_turn = self.is_running = self._is_postponed = False
+        self.needs_permit = True
+        self.has_had_permit = self.is_running = self._is_postponed = False
         self._body_bytes = self._postponed_bytes = 0
         self._started_at = 0.0
         _slice_started_at.set(time.thread_time())
 
-    def take_turn(self) -> None:
+    def acquire_permit(self) -> None:
         """Wait until the request may run, unless it is running. Raises Overloaded."""
-        if self.is_running or not self.needs_turn:
+        if self.is_running or not self.needs_permit:
             return
         scheduler = self._scheduler
-        self._acquire(self.queue, scheduler.turns[self.queue])
-        self.has_had_turn = self.is_running = True
+        self._acquire(self.queue, scheduler.permits[self.queue])
+        self.has_had_permit = self.is_running = True
         gives_way = scheduler.must_give_way(self.owner.tenant, self.queue)
         # Requests that never wait would otherwise run one after another, and never form a queue.
         time.sleep(GIVE_WAY_SECONDS[self.queue] if gives_way else YIELD_SECONDS)
@@ -228,38 +228,38 @@ class Ticket:
         if self.queue is not Queue.URGENT and scheduler.response_memory.is_overdrawn(self.owner):
             raise Overloaded(_TOO_BUSY)
 
-    def end_turn(self) -> None:
+    def release_permit(self) -> None:
         """Let the next request run."""
         if self.is_running:
             self.is_running = False
-            self._scheduler.turns[self.queue].release(self.owner)
+            self._scheduler.permits[self.queue].release(self.owner)
 
     def leave_queue(self) -> None:
-        """Give up the turn for good. Turns also limit parsed bodies, so a large one needs other room."""
+        """Give up the permit for good. Permits also limit parsed bodies, so a large one needs other room."""
         self._is_postponed = True
-        if self.queue is Queue.LARGE and self.needs_turn:
+        if self.queue is Queue.LARGE and self.needs_permit:
             if not self._scheduler.postponed_memory.acquire(
                 self.owner, self._body_bytes, timeout=0
             ):
                 return
             self._postponed_bytes = self._body_bytes
-        self.end_turn()
-        self.needs_turn = False
+        self.release_permit()
+        self.needs_permit = False
 
     def delay_anonymous_flood(self) -> None:
-        """Keep a finished request's turn for a multiple of its duration, to leave time for tenants."""
-        is_flood = self.is_running and self._scheduler.turns[self.queue].count_waiting(ANONYMOUS)
+        """Keep a finished request's permit for a multiple of its duration, to leave time for tenants."""
+        is_flood = self.is_running and self._scheduler.permits[self.queue].count_waiting(ANONYMOUS)
         if is_flood and self._scheduler.has_active_neighbor(ANONYMOUS):
             seconds = ANONYMOUS_DELAY_FACTOR * (time.monotonic() - self._started_at)
             time.sleep(min(max(seconds, MIN_ANONYMOUS_DELAY_SECONDS), MAX_ANONYMOUS_DELAY_SECONDS))
 
     def read_body(self, read: Callable[[], bytes], max_bytes: int) -> bytes:
-        """Call `read` without a turn, so that a slow client delays nobody, then take a turn.
+        """Call `read` without a permit, so that a slow client delays nobody, then take a permit.
 
         Raises:
-            Overloaded: The request got no memory for up to `max_bytes`, or no turn.
+            Overloaded: The request got no memory for up to `max_bytes`, or no permit.
         """
-        self.end_turn()
+        self.release_permit()
         if max_bytes > LARGE_BYTES:
             self._acquire("memory", self._scheduler.request_memory, max_bytes)
             self._body_bytes += max_bytes
@@ -267,13 +267,13 @@ class Ticket:
         self._keep_memory(len(body))  # The size of a chunked body was not known.
         if self._body_bytes > LARGE_BYTES:
             self.queue = Queue.LARGE
-        self.take_turn()
+        self.acquire_permit()
         return body
 
     @contextmanager
     def use_connection(self) -> Iterator[bool]:
-        """Hold a database connection, and yield whether the request has a turn. Raises Overloaded."""
-        self.take_turn()
+        """Hold a database connection, and yield whether the request has a permit. Raises Overloaded."""
+        self.acquire_permit()
         connections = self._scheduler.connections
         # Each queue counts as a member, so a principal can settle while its other requests are stuck.
         member, seconds = (self.owner.member, self.queue), CONNECTION_WAIT_SECONDS
@@ -289,7 +289,7 @@ class Ticket:
 
     def close(self) -> None:
         """Release everything that the request holds."""
-        self.end_turn()
+        self.release_permit()
         self._keep_memory(0)
         if self._postponed_bytes:
             self._scheduler.postponed_memory.release(self.owner, self._postponed_bytes)
@@ -302,5 +302,5 @@ class Ticket:
 
     def _acquire(self, name: str, pool: FairSemaphore, amount: int = 1) -> None:
         if not self._scheduler.acquire(name, pool, self.owner, MAX_WAIT_SECONDS, amount):
-            self.needs_turn = False  # The error handlers must not wait again.
+            self.needs_permit = False  # The error handlers must not wait again.
             raise Overloaded(_TOO_BUSY)

@@ -94,7 +94,7 @@ class Job:
                 work()
             except TRANSIENT_ERRORS as error:
                 message = "A background job could not write to a locked inbox and will try again."
-                log_failure(message, "service_failed", error, name_=self.name)
+                log_failure(message, "job_failed", error, name_=self.name)
 
         if not self.is_looping:
             run_and_log()
@@ -110,7 +110,7 @@ class Job:
                 self.run_once()
             except TRANSIENT_ERRORS as error:
                 message = "A background job could not save its data at shutdown."
-                log_failure(message, "service_failed", error, name_=self.name)
+                log_failure(message, "job_failed", error, name_=self.name)
 
     def start(self) -> None:
         """Start the loop in a new thread."""
@@ -146,7 +146,7 @@ class Job:
                 max_pause = max(retry_seconds, MAX_BACKOFF_SECONDS)
                 pause = min(retry_seconds * 2 ** min(self.failures, 10), max_pause)
                 message = "A background job failed and will be retried."
-                log_failure(message, "service_failed", error, name_=self.name, times=self.failures)
+                log_failure(message, "job_failed", error, name_=self.name, times=self.failures)
                 continue
             self.failures = 0
 

@@ -72,7 +72,7 @@ class WebhookJob(Job):
     """
 
     def __init__(self, relay: Relay) -> None:
-        super().__init__(relay.database, "webhooks", 1.0, due=DueQuery(Callback.due_at))
+        super().__init__(relay.database, "callbacks", 1.0, due=DueQuery(Callback.due_at))
         self._relay = relay
         self._threads = ThreadPoolExecutor(MAX_LEASES, thread_name_prefix="restante-webhook")
         self._running: dict[Future[int], CallbackLease] = {}
@@ -100,7 +100,7 @@ class WebhookJob(Job):
             return self._relay.run_lease(lease)
         except Exception as error:  # noqa: BLE001 - Nothing else would report it.
             message = "Could not deliver a webhook."
-            log_failure(message, "callback_turn_failed", error, callback=lease.callback.public_id)
+            log_failure(message, "callback_send_failed", error, callback=lease.callback.public_id)
             # If this fails, the callback is due again when its lease expires.
             with suppress(*TRANSIENT_ERRORS):
                 self._relay.abandon_lease(lease)

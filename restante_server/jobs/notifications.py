@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from sqlalchemy.orm import Session
 
 from restante.notifications.hub import Deduplicator, Hub
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.tailer import MAX_ROWS, Tailer
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
@@ -36,7 +36,7 @@ class HostPolling:
     """The lock that selects a host's fast poller, and its way to reach the other processes."""
 
     lock: HostLock
-    forward: Callable[[Sequence[Notification]], None]
+    forward: Callable[[Sequence[InboxSignal]], None]
 
 
 class NotificationPollJob(Job):
@@ -56,7 +56,7 @@ class NotificationPollJob(Job):
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        super().__init__(database, "tailing", 0.25)
+        super().__init__(database, "notification_poll", 0.25)
         self._hub = hub
         self._deduplicator = deduplicator
         self._host = host

@@ -11,7 +11,7 @@ from itertools import chain
 from restante.ids import Prefix, encode_id
 from restante.schedules import occurrences
 from restante_server.jobs.base import Job, JobResult, log_failure
-from restante_server.jobs.turns import Turns
+from restante_server.jobs.round_robin import RoundRobin
 
 MAX_OCCURRENCES_PER_PASS = 2_000
 MAX_RETRIES_PER_PASS = 20
@@ -21,9 +21,9 @@ MAX_RETRIES_PER_PASS = 20
 def publish_due_occurrences(job: Job) -> JobResult:
     """Publish due occurrences in batches, and keep one failure from blocking the others."""
     list_batches = partial(_list_batches, job)
-    turns = Turns(list_batches, MAX_OCCURRENCES_PER_PASS, timed=job.is_looping, size=len)
+    round_robin = RoundRobin(list_batches, MAX_OCCURRENCES_PER_PASS, timed=job.is_looping, size=len)
     delayed = job.database.run(partial(occurrences.list_delayed, limit=MAX_RETRIES_PER_PASS))
-    batches = chain(turns, ((occurrence,) for occurrence in delayed))
+    batches = chain(round_robin, ((occurrence,) for occurrence in delayed))
     counts = Counter(published=0, failed=0)
     skipped = [left for batch in batches if (left := _publish(job, batch, counts, wait=False))]
     if skipped:

@@ -19,7 +19,7 @@ from restante.coordination.rerouting import due_assignments, run_timer
 from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
 from restante.inbox.timers import due_inboxes, run_due
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import epochs
@@ -29,7 +29,7 @@ from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante_server import metrics
 from restante_server.config import Settings
 from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure
-from restante_server.jobs.turns import TURN_SECONDS, Turns
+from restante_server.jobs.round_robin import TIME_SLICE_SECONDS, RoundRobin
 from restante_server.streams import OpenStreams
 
 BATCH_SIZE = 100
@@ -47,14 +47,14 @@ def run_inbox_timers(job: Job) -> JobResult:
         ids = due_inboxes(session, limit=BATCH_SIZE, after=start, skip_tenants=skipped)
         return dict(sorted(find_tenant_ids(session, ids).items())) if ids else {}
 
-    turns = _take_turns(job, list_due)
-    due = turns.first
+    round_robin = _start_round(job, list_due)
+    due = round_robin.first
     # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
     job.cursor = due[-1] if len(due) == BATCH_SIZE else b""
     moved = failed = 0
     locked: list[bytes] = []
     run_without_waiting = partial(run_due, nowait=True, on_locked=locked.append)
-    for recipient_id in turns:
+    for recipient_id in round_robin:
         try:
             moved += job.database.run(partial(run_without_waiting, recipient_id=recipient_id))
         except (RestanteError, SQLAlchemyError) as error:
@@ -66,14 +66,14 @@ def run_inbox_timers(job: Job) -> JobResult:
         chosen = random.choice(locked)  # noqa: S311 - not a secret
         job.run_blocking(lambda: job.database.run(partial(run_due, recipient_id=chosen)))
     more = moved > 0 if len(due) == BATCH_SIZE else bool(after)
-    more |= turns.is_cut_short and moved > 0
+    more |= round_robin.is_cut_short and moved > 0
     return {"inboxes": len(due), "moved": moved, "failed": failed, "more": int(more)}
 
 
-def _take_turns(
+def _start_round(
     job: Job, list_due: Callable[[Session, Sequence[bytes]], Mapping[bytes, bytes]]
-) -> Turns[bytes]:
-    return Turns(
+) -> RoundRobin[bytes]:
+    return RoundRobin(
         lambda skipped: job.database.run(lambda session: list_due(session, skipped)),
         BATCH_SIZE,
         timed=job.is_looping,
@@ -82,18 +82,18 @@ def _take_turns(
 
 def reroute_assignments(job: Job) -> JobResult:
     """Reroute the assignments that their agents have not read in time."""
-    turns = _take_turns(
+    round_robin = _start_round(
         job, lambda s, skipped: due_assignments(s, limit=BATCH_SIZE, skip_tenants=skipped)
     )
     routed = failed = 0
-    for assignment_id in turns:
+    for assignment_id in round_robin:
         try:
             routed += job.database.run(partial(run_timer, assignment_id=assignment_id))
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             message = "Could not reroute an overdue assignment."
             log_failure(message, "assignment_failed", error, id=assignment_id.hex())
-    has_backlog = turns.is_cut_short or len(turns.first) == BATCH_SIZE
+    has_backlog = round_robin.is_cut_short or len(round_robin.first) == BATCH_SIZE
     return {"routed": routed, "failed": failed, "more": int(has_backlog and routed > 0)}
 
 
@@ -120,7 +120,7 @@ def advance_bulk_job(job: Job) -> JobResult:
     if job_id is None:
         return {"events": 0}
     total, processed = 0, 1
-    turn_ends_at = time.monotonic() + TURN_SECONDS
+    slice_ends_at = time.monotonic() + TIME_SLICE_SECONDS
     while processed and total < BATCH_SIZE and not job.is_stopping:
         size = min(runner.JOB_BATCH_SIZE, BATCH_SIZE - total)
         try:
@@ -130,7 +130,7 @@ def advance_bulk_job(job: Job) -> JobResult:
         except runner.BatchConflict:
             continue
         total += processed
-        if job.is_looping and time.monotonic() >= turn_ends_at:
+        if job.is_looping and time.monotonic() >= slice_ends_at:
             break
     if processed:
         job.database.run(partial(runner.release_job, job_id=job_id))
@@ -157,7 +157,7 @@ def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
         if stream.sweep_at == sweep_at:  # Otherwise another sweep was requested during the query.
             stream.back_off(now)
         notifications = [
-            Notification(stream.recipient_id, project_id, inbox.head)
+            InboxSignal(stream.recipient_id, project_id, inbox.head)
             for project_id in stream.project_ids
             if (inbox := inboxes.get((stream.recipient_id, project_id))) is not None
             and (inbox.has_work or inbox.head > stream.head)

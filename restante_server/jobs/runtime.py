@@ -30,7 +30,7 @@ from restante.models.bulk import BulkJob
 from restante.models.coordination import Assignment
 from restante.models.schedules import Schedule
 from restante.notifications.hub import Deduplicator
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import NotificationPruner
 from restante.reporting.stats.counters import CounterBuffer
@@ -79,10 +79,10 @@ def make_maintenance_jobs(
         job("clock", 10.0, ClockChecker().run),
         job("timers", 1.0, passes.run_inbox_timers, due=DUE_TIMERS),
         job("retention", min(3_600.0, tenth_of_retention), apply_retention),
-        job("pruner", min(60.0, tenth_of_retention), prune),
-        job("sampler", stats.SAMPLE_SECONDS, partial(stats.write_sample, snapshot=depths)),
+        job("cleanup", min(60.0, tenth_of_retention), prune),
+        job("sample", stats.SAMPLE_SECONDS, partial(stats.write_sample, snapshot=depths)),
         job("key_rotation", 60.0, passes.rotate_server_keys),
-        job("triage", 2.0, passes.advance_bulk_job, due=DueQuery(BulkJob.due_at)),
+        job("bulk_jobs", 2.0, passes.advance_bulk_job, due=DueQuery(BulkJob.due_at)),
         job("assignments", 5.0, passes.reroute_assignments, due=DueQuery(Assignment.due_at)),
         job("schedules", 5.0, publish_due_occurrences, due=DueQuery(Schedule.due_at)),
         job("throttles", 60.0, passes.end_throttles, due=DueQuery(Client.claim_hour_ends_at)),
@@ -104,7 +104,7 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
     databases = [state.database, database]
     updater = stats.MetricsUpdater(state.metrics, databases, state.streams)
     return [
-        job("sweeper", 0.5, sweep),
+        job("sweep", 0.5, sweep),
         _make_history_job(database, state.counters),
         job("presence", 1.0, save_presence),
         job("source_refusals", 1.0, save_refusals, runs_at_stop=True),
@@ -230,11 +230,11 @@ class Runtime:
         if self.state.tracer_provider is not None:
             flush_spans(self.state.tracer_provider)
 
-    def _forward(self, notifications: Sequence[Notification]) -> None:
+    def _forward(self, notifications: Sequence[InboxSignal]) -> None:
         self.deduplicator.record_direct(notifications)
         self.peers.broadcast(notifications)
 
-    def _receive(self, notifications: list[Notification]) -> None:
+    def _receive(self, notifications: list[InboxSignal]) -> None:
         self.deduplicator.record_direct(notifications)
         self.hub.deliver(notifications)
 
@@ -285,7 +285,7 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         database.engine.dispose()
 
 
-def _ignore_notifications(notifications: list[Notification]) -> None:
+def _ignore_notifications(notifications: list[InboxSignal]) -> None:
     """Discard notifications, because this process has no subscribers."""
 
 

@@ -116,7 +116,7 @@ class StreamRegistryJob(Job):
     """
 
     def __init__(self, database: Database, streams: OpenStreams) -> None:
-        super().__init__(database, "registrar", 1.0)
+        super().__init__(database, "stream_registry", 1.0)
         self.node_id = new_id()
         self._streams = streams
         self._registered: set[bytes] = set()

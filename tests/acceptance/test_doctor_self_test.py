@@ -105,9 +105,9 @@ def test_rows_of_a_killed_doctor_are_hidden_and_expire(
     assert command.json("tenant", "list")["tenants"] == []
     assert command.json("audit", "verify")["ok"]
     assert installation.run(lambda session: measure_depths(session, b"")) == ([], None)
-    assert make_job("pruner", installation).run_once()["self_test"] == 0
+    assert make_job("cleanup", installation).run_once()["self_test"] == 0
     installation.clock_offset = LIFETIME + timedelta(seconds=2)
-    assert make_job("pruner", installation).run_once()["self_test"] == 1
+    assert make_job("cleanup", installation).run_once()["self_test"] == 1
     assert filled_tables(installation) == set()
 
 

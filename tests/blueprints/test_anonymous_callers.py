@@ -63,13 +63,13 @@ def routes(world: World, source_id: str) -> list[RouteCase]:
 @pytest.fixture
 def charged(world: World, monkeypatch: pytest.MonkeyPatch) -> set[bytes]:
     """The tenants whose turns have been used."""
-    tenants, take_turn = set[bytes](), Ticket.take_turn
+    tenants, acquire_permit = set[bytes](), Ticket.acquire_permit
 
     def record(ticket: Ticket) -> None:
         tenants.update({ticket.owner.tenant} & set(world.tenants.values()))
-        take_turn(ticket)
+        acquire_permit(ticket)
 
-    monkeypatch.setattr(Ticket, "take_turn", record)
+    monkeypatch.setattr(Ticket, "acquire_permit", record)
     return tenants
 
 
@@ -81,7 +81,7 @@ def test_no_route_holds_a_shared_resource_while_it_waits_for_a_stranger(
 
     class MissingBody(io.RawIOBase):
         def readinto(self, _: Any) -> int:
-            turns = sum(pool._used for pool in scheduler.turns.values())
+            turns = sum(pool._used for pool in scheduler.permits.values())
             held.append(scheduler.request_memory._used + scheduler.connections._used + turns)
             return 0
 
@@ -110,14 +110,14 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante_server.fairness.scheduler.MAX_WAIT_SECONDS", 0)
-    world.state.scheduler.turns[Queue.NORMAL].force(
+    world.state.scheduler.permits[Queue.NORMAL].force(
         Owner(ANONYMOUS, 0), SHARES[Queue.NORMAL].anonymous
     )
     pauses: list[float] = []
     environ = {"gunicorn.socket": SimpleNamespace(pause=pauses.append)}
     assert world.client.get("/docs", environ_overrides=environ).status_code == 503
     assert world.client.get("/sign-in", base_url=world.state.settings.public_url).status_code == 200
-    world.state.scheduler.turns[Queue.URGENT].force(
+    world.state.scheduler.permits[Queue.URGENT].force(
         Owner(ANONYMOUS, 0), SHARES[Queue.URGENT].anonymous
     )
     assert world.client.get("/health/live", environ_overrides=environ).status_code == 200
@@ -131,14 +131,14 @@ def test_anonymous_request_is_delayed_only_in_a_flood_beside_a_tenant(
     clock = Mock(monotonic=float, thread_time=float)
     monkeypatch.setattr("restante_server.fairness.scheduler.time", clock)
     world.state.scheduler.has_active_neighbor = lambda _: is_active
-    world.state.scheduler.turns[Queue.NORMAL].count_waiting = lambda _: waiting
+    world.state.scheduler.permits[Queue.NORMAL].count_waiting = lambda _: waiting
     assert world.client.get("/oauth/jwks.json").status_code == 200
     assert (clock.sleep.call_args.args[0] > YIELD_SECONDS) == bool(waiting and is_active)
 
 
 def test_browser_login_gives_back_its_anonymous_turn(world: World, alice: Caller) -> None:
     McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world)).log_in(alice)
-    assert world.state.scheduler.turns[Queue.NORMAL]._used == 0
+    assert world.state.scheduler.permits[Queue.NORMAL]._used == 0
 
 
 def test_signed_delivery_is_charged_to_its_tenant(

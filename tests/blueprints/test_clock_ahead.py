@@ -104,7 +104,7 @@ def test_running_job_resets_rate_limits_and_deletes_future_samples(inbox: AgentI
     inbox.publish()
     with clock_ahead(inbox.database):
         job.run_once()
-        make_job("sampler", inbox.database).run_once()
+        make_job("sample", inbox.database).run_once()
         inbox.ack(inbox.take_one())
         inbox.run(lambda s: limit_attempts(s, "guesser", limit=1))
     assert not inbox.take()
@@ -123,7 +123,7 @@ def test_bulk_redrive_continues(world: World) -> None:
     pass_time(database, -DAY)
     correct(database)
     world.pass_time(3600)
-    while make_job("triage", database).run_once().get("more"):
+    while make_job("bulk_jobs", database).run_once().get("more"):
         pass
     assert admin.get(path).json["state"] == "completed"
     assert admin.get("admin/quarantine").json["groups"] == []
@@ -156,7 +156,7 @@ def test_brief_step_back_destroys_nothing(inbox: AgentInbox, *, has_just_started
     ids = [inbox.publish().event_id for _ in range(2)]
     inbox.take_one()
     inbox.fail(inbox.take_one(), delay=60)
-    make_job("sampler", inbox.database).run_once()
+    make_job("sample", inbox.database).run_once()
     with clock_ahead(inbox.database, -9000):
         assert [run_clock_job(job, seconds_ago=200), run_clock_job(job)] == [0, 0]
     assert correct(inbox.database, job) == 0

@@ -47,6 +47,8 @@ ROWS = {
     name: [dict(zip(columns, row, strict=True)) for row in rows]
     for name, (columns, *rows) in SAVED["tables"].items()
 }
+# The drill made up the member of this row, which a foreign key now forbids.
+ROWS["restante_answerer"][0]["operator_id"] = ROWS["restante_operator"][0]["operator_id"]
 RENAMING = import_module("migrations.versions.0014_one_name_for_each_thing")
 KEPT_ROWS = {
     "restante_credential": column("kind") != "a2a_push",

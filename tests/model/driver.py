@@ -24,7 +24,7 @@ from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
 from restante.coordination.routing import RoutingPolicy
-from restante.coordination.turn import Turn, take_turn
+from restante.coordination.turn import Turn, acquire_permit
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.inbox.cancel import cancel
@@ -388,7 +388,7 @@ class Driver:
             "assignments": [self._get_name(item["assignment_id"]) for item in state.assignments],
         }
 
-    def take_turn(
+    def acquire_permit(
         self,
         agent: str,
         settlements: Sequence[Settle],
@@ -408,7 +408,7 @@ class Driver:
             ],
             publish=list(map(self._build_publication, messages)),
         )
-        self._run(take_turn, self.agents[agent], turn)
+        self._run(acquire_permit, self.agents[agent], turn)
 
     # Administration
 

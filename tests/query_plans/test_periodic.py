@@ -15,7 +15,7 @@ import pytest
 from sqlalchemy import delete, insert
 from sqlalchemy.orm import Session
 
-from restante.audit.entries import SERVER, Action, AuditEntry
+from restante.audit.entries import SERVER, Action, NewAuditEntry
 from restante.auth.access_tokens import Claims
 from restante.ids import new_id
 from restante.member_notifications import notifier
@@ -122,7 +122,7 @@ def measure_periodic_work(world: World, inbox: AgentInbox, folder: Path) -> dict
     give_jobs_work(state, inbox.on(state.database))
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
     for job in jobs:
-        if job.name == "sampler":
+        if job.name == "sample":
             record_arrivals(job)  # It reads each new event once.
     actions: dict[str, Callable[[], object]] = {job.name: partial(run_twice, job) for job in jobs}
     assert len(actions) == len(jobs)
@@ -167,7 +167,7 @@ def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
     checked.heartbeat_at = swept.sweep_at = 0
     swept.heartbeat_at = float("inf")
     state.presence.record(inbox.id)
-    state.audit_repeats._unsaved.append(AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE))
+    state.audit_repeats._unsaved.append(NewAuditEntry(None, SERVER, Action.SCHEDULE_PAUSE))
     state.source_refusals._keep({(new_id(), Outcome.BAD_SIGNATURE): _Unsaved(1, "")})
     hook = {
         "callback_id": new_id(),

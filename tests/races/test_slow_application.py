@@ -18,7 +18,7 @@ from restante.erasure.events import erase
 from restante.inbox import publish, retention, timers
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Renew
-from restante.inbox.publishing.requests import publish_requests
+from restante.inbox.publishing.publish import publish_requests
 from restante.inbox.summary import MIN_TIMER_POLL_MS
 from restante.lifecycle import State
 from restante.operations.restore import restore_inboxes
@@ -204,7 +204,7 @@ def test_job_serves_other_inboxes_while_it_waits_for_a_locked_one(
     inbox: AgentInbox, tenant: Tenant, run: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Job, "is_looping", True)
-    monkeypatch.setattr("restante_server.jobs.turns.TURN_SECONDS", TIMEOUT_SECONDS)
+    monkeypatch.setattr("restante_server.jobs.round_robin.TIME_SLICE_SECONDS", TIMEOUT_SECONDS)
     other, job = tenant.agent(), Job(inbox.database, "test", 1, run)
     set_clock(inbox.database, START)
     for each in (inbox, other):

@@ -32,7 +32,7 @@ def test_forced_units_block_until_they_are_released() -> None:
     assert take_all(semaphore, owner) == 7
 
 
-def test_tenants_and_their_members_take_turns() -> None:
+def test_tenants_and_their_members_start_round() -> None:
     semaphore, holder = FairSemaphore(1), Owner(b"holder", 0)
     a1, a2, b1 = Owner(b"a", 1), Owner(b"a", 2), Owner(b"b", 1)
     served: list[Owner] = []

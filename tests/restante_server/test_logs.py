@@ -110,13 +110,13 @@ def test_json_format_includes_fields_and_error() -> None:
 
 
 def test_fields_keep_their_types_and_cannot_forge_lines_or_other_fields() -> None:
-    fields = {"tag": "job", "name_": "sampler", "times": 3, "detail": "a status=200\nb"}
+    fields = {"tag": "job", "name_": "sample", "times": 3, "detail": "a status=200\nb"}
     record = logging.makeLogRecord({"msg": "It failed.", **fields})
     assert TEXT.format(record).endswith(
         r'job name=sampler times=3 detail="a status=200\nb" - It failed.'
     )
     line = json.loads(JSON.format(record))
-    assert (line["name"], line["times"], line["detail"]) == ("sampler", 3, fields["detail"])
+    assert (line["name"], line["times"], line["detail"]) == ("sample", 3, fields["detail"])
     assert "status" not in line
 
 

@@ -71,7 +71,7 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
         tenant.agent().publish()
     monkeypatch.setattr(depths, "INBOXES_PER_BATCH", 2)
     monkeypatch.setattr(depths, "_NEXT_INBOXES", depths._NEXT_INBOXES.limit(2))
-    seen = statements(database, make_job("sampler", database))
+    seen = statements(database, make_job("sample", database))
     kinds = Counter(statement.partition("recipient_id IN (")[0] for statement in seen)
     # Each batch is counted, listed and checked for deleted inboxes. The last list is empty, and
     # arrivals need two more checks.
@@ -81,7 +81,7 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
 def test_sample_age_is_reported(database: TestDatabase, tenant: Tenant) -> None:
     assert b"\nsample_age_seconds " not in Metrics().render()
     tenant.agent().publish()
-    make_job("sampler", database).run_once()
+    make_job("sample", database).run_once()
     pass_time(database, 100)
     figures = database.run(latest_samples)
     assert 99 < figures[GLOBAL_SCOPE, Measure.SAMPLE_AGE] < 140

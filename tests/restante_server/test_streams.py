@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.notifications.hub import Hub
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante_server.streams import (
     MAX_SWEEP_SECONDS,
@@ -120,7 +120,7 @@ def test_sweep_backs_off_until_notified(streams: OpenStreams, clock: Clock) -> N
         0.8 * p <= pauses[i] <= p for i, p in enumerate([1, 2, 4, 8, 16, 32, 60, 60, 60, 60])
     )
     assert max(pauses) <= MAX_SWEEP_SECONDS
-    streams.hub.publish([Notification(agent(1), P, 1)])
+    streams.hub.publish([InboxSignal(agent(1), P, 1)])
     assert stream.sweep_at - clock.now <= 1
 
 

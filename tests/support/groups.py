@@ -12,7 +12,7 @@ from restante.inbox.leasing.exchange import ExchangeRequest
 from restante.inbox.leasing.settle import Settlement
 from restante.inbox.publishing.idempotency import RequestKey, request_hash
 from restante.inbox.publishing.publication import hash_key
-from restante.inbox.publishing.requests import PublishRequest
+from restante.inbox.publishing.publish import PublishRequest
 from restante.permissions.scopes import ScopeAction
 from testkit.factories import AgentInbox
 

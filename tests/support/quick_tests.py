@@ -86,7 +86,7 @@ BY_PACKAGE = {
     "restante_server": "config logs metrics streams",
     "restante_server/cli": "command_tree erasure if_missing",
     "restante_server/fairness": "*",
-    "restante_server/jobs": "base cleanup heartbeat notifications turns",
+    "restante_server/jobs": "base cleanup heartbeat notifications round_robin",
     "restante_server/serving": "shutdown sockets",
     "sdk": "checks reader webhook",
     "sdk/auth": "device_flow refresh signing store",

@@ -20,8 +20,9 @@ from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
 from restante.accounts.clients import Client, ClientStatus
 from restante.audit.entries import Action
-from restante.audit.listing import StoredEntry, list_entries
+from restante.audit.listing import list_entries
 from restante.errors import ValidationFailed
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes
 from restante.reporting.grant_effects import describe_effects
@@ -196,7 +197,7 @@ class GrantChange:
         return [(change, project, ", ".join(names)) for (change, project), names in actions.items()]
 
 
-def group_grant_changes(entries: Iterable[StoredEntry]) -> list[GrantChange]:
+def group_grant_changes(entries: Iterable[AuditEntry]) -> list[GrantChange]:
     """Combine consecutive audit entries about the same agent and request, keeping their order."""
     changes: list[GrantChange] = []
     for entry in entries:

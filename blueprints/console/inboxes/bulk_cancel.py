@@ -34,8 +34,8 @@ blueprint = Blueprint("bulk_cancel", __name__)
 
 TEXT_FILTERS = {
     "recipient": "Inbox",
-    "producer": "Sender",
-    "sender": "Sender name",
+    "producer": "Producer",
+    "sender": "Producer name",
     "project": "Project",
     "type": "Type",
     "correlation_id": "Correlation ID",

@@ -33,8 +33,8 @@ from restante.questions.answering import load_answer
 from restante.questions.listing import audit_reads
 from restante.reporting.conversations import load_thread
 from restante.reporting.event_detail import (
-    EventContent,
     EventDetail,
+    VisibleContent,
     find_pull_request_url,
     inspect_event,
     load_result,
@@ -143,7 +143,7 @@ def _render_event(
     event_id: str,
     error: FormError | None = None,
     *,
-    content: EventContent | None = None,
+    content: VisibleContent | None = None,
     confirming_cancel: bool = False,
 ) -> Response:
     admin = current_user.admin

@@ -22,7 +22,7 @@ from restante.auth.login import oidc_users
 from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
 from restante.auth.login.oidc_state import InvalidState
 from restante_server.extensions import app_state
-from restante_server.fairness.scheduler import end_turn
+from restante_server.fairness.scheduler import release_permit
 
 blueprint = Blueprint("oidc", __name__)
 
@@ -83,7 +83,7 @@ def redirect_to_provider(
 ) -> Response:
     """Return a page that redirects to the provider, or an error page if that is not possible."""
     visitor = visitor or cookies.new_visitor_token()
-    end_turn()  # Another request may be waiting for the provider's metadata already.
+    release_permit()  # Another request may be waiting for the provider's metadata already.
     url = flow.start(
         _build_visit(visitor), return_path=next_url, switch_account=another, sudo=reauthenticate
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import orjson
@@ -24,9 +24,10 @@ from blueprints.console.common.responses import attachment
 from blueprints.console.common.user import current_user
 from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
-from restante.audit.listing import StoredEntry, list_entries, read_entry
+from restante.audit.listing import list_entries, read_entry
 from restante.audit.verify import begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
@@ -79,7 +80,7 @@ def index(session: Session) -> ResponseReturnValue:
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, request.args)
-    page: pagination.Page[StoredEntry] = pagination.Page([])
+    page: pagination.Page[AuditEntry] = pagination.Page([])
     if not audit_filter.errors:
         token = request.args.get("page")
         page = list_entries(
@@ -179,7 +180,7 @@ def parse_audit_filter(session: Session, args: MultiDict[str, str]) -> AuditFilt
     return AuditFilter(fields, filters | times, errors | time_errors)
 
 
-def describe_entry(entry: StoredEntry, names: Mapping[str, str]) -> str | None:
+def describe_entry(entry: AuditEntry, names: Mapping[str, str]) -> str | None:
     """Return the entry's reason as text, or None if it only repeats the target's name."""
     reason, name = entry.reason, names.get(entry.target or "")
     if reason is None or reason == name:
@@ -217,8 +218,8 @@ def export(session: Session) -> Response:
 
 
 def _stream_entries(
-    first_page: pagination.Page[StoredEntry], tenant_id: bytes, filters: Mapping[str, Any]
-) -> Iterator[list[StoredEntry]]:
+    first_page: pagination.Page[AuditEntry], tenant_id: bytes, filters: Mapping[str, Any]
+) -> Iterator[list[AuditEntry]]:
     """Return an iterator over pages of entries, which stops if the member loses access.
 
     Each page after the first is read in its own transaction, so that memory use and transaction
@@ -227,7 +228,7 @@ def _stream_entries(
     """
     database, token = app_state().database, read_cookie(request, SESSION_COOKIE) or ""
 
-    def pages() -> Iterator[list[StoredEntry]]:
+    def pages() -> Iterator[list[AuditEntry]]:
         current, sent = first_page, 0
         while True:
             yield current.items[: MAX_EXPORT_ENTRIES - sent]
@@ -236,7 +237,7 @@ def _stream_entries(
             if after is None or sent >= MAX_EXPORT_ENTRIES:
                 return
 
-            def read(session: Session, after: str = after) -> pagination.Page[StoredEntry] | None:
+            def read(session: Session, after: str = after) -> pagination.Page[AuditEntry] | None:
                 login = resume_session(session, token, extend=False)
                 if login is None or not role_allows(login.member.role, Permission.AUDIT_READ):
                     return None
@@ -252,7 +253,7 @@ def _stream_entries(
     return pages()
 
 
-def _to_csv(pages: Iterator[list[StoredEntry]]) -> Iterator[str]:
+def _to_csv(pages: Iterator[list[AuditEntry]]) -> Iterator[str]:
     yield format_csv_row(EXPORT_COLUMNS)
     for entries in pages:
         yield "".join(
@@ -261,16 +262,17 @@ def _to_csv(pages: Iterator[list[StoredEntry]]) -> Iterator[str]:
         )
 
 
-def _to_json_lines(pages: Iterator[list[StoredEntry]]) -> Iterator[bytes]:
+def _to_json_lines(pages: Iterator[list[AuditEntry]]) -> Iterator[bytes]:
     for entries in pages:
         yield b"".join(orjson.dumps(_serialize_entry(entry)) + b"\n" for entry in entries)
 
 
-def _serialize_entry(entry: StoredEntry) -> dict[str, str | None]:
-    return {**asdict(entry), "at": format_timestamp(entry.at)}
+def _serialize_entry(entry: AuditEntry) -> dict[str, str | None]:
+    fields = {name: getattr(entry, name) for name in EXPORT_COLUMNS}
+    return {**fields, "entry_id": entry.public_id, "at": format_timestamp(entry.at)}
 
 
-_FORMATS: Mapping[str, tuple[Callable[[Iterator[list[StoredEntry]]], Iterator[Any]], str]] = {
+_FORMATS: Mapping[str, tuple[Callable[[Iterator[list[AuditEntry]]], Iterator[Any]], str]] = {
     "csv": (_to_csv, CSV_MEDIA_TYPE),
     "jsonl": (_to_json_lines, "application/jsonl"),
 }

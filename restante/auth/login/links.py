@@ -14,7 +14,6 @@ from enum import StrEnum
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts import members
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
@@ -23,7 +22,7 @@ from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.context import context
 from restante.errors import RestanteError
-from restante.models.members import SignInLink
+from restante.models.members import Member, SignInLink
 from restante.permissions.roles import Role, SudoRequired
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
@@ -145,7 +144,7 @@ def inspect_link(session: Session, secret: str) -> members.Member | LinkRejected
     """Return the member that a link would sign in, without consuming the link."""
     row = session.execute(
         members.select_members(SignInLink.used_at, SignInLink.expires_at, SignInLink.issuer_id)
-        .join(SignInLink, SignInLink.member_id == models.members.Member.member_id)
+        .join(SignInLink, SignInLink.member_id == Member.member_id)
         .where(SignInLink.link_hash == hash_secret(secret))
     ).one_or_none()
     if row is None:

@@ -27,7 +27,7 @@ from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.locks import LockedEvents
 from restante.inbox.publishing.publication import Publication
-from restante.inbox.runs import EventRun, RunReport, save_runs
+from restante.inbox.runs import ClaimReport, RunReport, save_runs
 from restante.inbox.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
@@ -248,7 +248,7 @@ def _settle_batch(
             outcome = _describe(change, now)
         settled.outcomes.append(outcome)
         if settlement.run is not None and not error:
-            runs.append(EventRun(row.event_id, settlement.claim_generation, settlement.run))
+            runs.append(ClaimReport(row.event_id, settlement.claim_generation, settlement.run))
     if runs:
         save_runs(session, runs)
     keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)

@@ -22,7 +22,7 @@ from restante.lifecycle import State
 from restante.models.inbox import EventContent, EventCopy, Inbox, InboxEvent
 from restante.notifications.notify import NO_PROJECT, notify
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.transaction import InboxLocked, holds_turn, may_wait
+from restante.storage.transaction import InboxLocked, holds_permit, may_wait
 
 
 class LockedInboxRow(NamedTuple):
@@ -76,7 +76,7 @@ def lock_inboxes(
     not wait. A request waits outside its transaction, see `InboxLocked`.
     """
     waits = may_wait(session) and not nowait
-    if waits and not skip_locked and holds_turn(session):
+    if waits and not skip_locked and holds_permit(session):
         free = lock_inboxes(session, recipient_ids, skip_locked=True)
         if busy := set(recipient_ids) - free.keys():
             raise InboxLocked(min(busy), lambda retry: lock_inboxes(retry, recipient_ids))
@@ -158,7 +158,7 @@ def _build_row(
     )
 
 
-def _join_key(row: _EventRow, key: ordering.OrderingKey) -> _EventRow:
+def _join_key(row: _EventRow, key: ordering.LockedKey) -> _EventRow:
     """Give a new event its position in its key, and make it the head or let it wait."""
     position = row.ordering_sequence or key.ordering_sequence + 1
     key.ordering_sequence = max(key.ordering_sequence, position)

@@ -199,7 +199,7 @@ def test_caller_sees_its_task_end_when_the_agent_is_removed(
 ) -> None:
     frames = start_idle_stream(client, alice)
     step(administrator(world), alice, "remove")
-    make_job("triage", world.state.database).run_once()
+    make_job("bulk_jobs", world.state.database).run_once()
     assert list(map(describe, frames)) == ["CANCELED"]
     assert list(map(get_state, client.call("ListTasks")["tasks"])) == ["CANCELED"]
     assert client.post("SendMessage", message=build_message()).status_code == 404
@@ -216,7 +216,7 @@ def test_removal_cancels_only_that_agents_tasks_that_wait_for_input(
     frames = client.stream("SubscribeToTask", id=task["id"])
     next(frames)
     step(administrator(world), alice, "remove")
-    make_job("triage", world.state.database).run_once()
+    make_job("bulk_jobs", world.state.database).run_once()
     assert list(map(describe, frames)) == ["CANCELED"]
     assert "recipient_removed" in get_text(client.get(task)["status"]["message"])
     assert other.state(kept) == "INPUT_REQUIRED"

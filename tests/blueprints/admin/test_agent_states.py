@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.ids import Prefix, encode_id
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from tests.blueprints.support.administration import (
     audited,
     change,
@@ -78,7 +78,7 @@ def test_paused_agent_claims_nothing_until_resumed(
     assert (response["events"], response["reason"]) == ([], "paused")
     assert alice.post(f"A/inbox/{held['event_id']}/ack", {"claim_generation": 1}).status_code == 200
     assert len(alice.get("A/inbox?status=open").json["events"]) == 1
-    rung: list[Notification] = []
+    rung: list[InboxSignal] = []
     world.state.database.context.on_notify = rung.extend
     assert step(admin, alice, "resume")["paused"] is False
     assert [(encode_id(Prefix.AGENT, ring.recipient_id), ring.head) for ring in rung] == [

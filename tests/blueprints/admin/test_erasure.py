@@ -412,7 +412,7 @@ def test_erasing_needs_its_own_scope_a_removed_agent_and_the_same_tenant(
 
 def apply_retention(world: World, *, after_days: int) -> None:
     world.pass_time(after_days * 86_400)
-    for name in ("retention", "pruner"):
+    for name in ("retention", "cleanup"):
         make_job(name, world.state.database).run_once()
 
 

@@ -40,7 +40,7 @@ def rejected_work(world: World, agent: Caller) -> str:
 
 
 def run_bulk_jobs(world: World) -> None:
-    while make_job("triage", world.state.database).run_once().get("more"):
+    while make_job("bulk_jobs", world.state.database).run_once().get("more"):
         pass
 
 

@@ -20,7 +20,7 @@ def count_after_two_years(world: World, *tables: Table) -> list[int]:
     database = world.state.database
     world.signed_in.clear()  # A removed agent cannot renew its token.
     world.pass_time(2 * 365 * 86_400)
-    make_job("pruner", database).run_once()
+    make_job("cleanup", database).run_once()
     queries = [select(func.count()).select_from(table) for table in tables]
     return database.run(lambda session: [session.execute(query).scalar_one() for query in queries])
 

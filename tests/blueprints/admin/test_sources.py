@@ -151,7 +151,7 @@ def test_secrets_are_encrypted_and_pruned(world: World) -> None:
     stored = read_rows(world, Source.__table__) + read_rows(world, SourceSecret.__table__)
     assert "whsec_" not in repr([shown, [tuple(row) for row in stored]])
     world.pass_time(25 * 3600)
-    assert make_job("pruner", world.state.database).run_once()["source_secret"] == 1
+    assert make_job("cleanup", world.state.database).run_once()["source_secret"] == 1
     assert sender.deliver(build_body(), secret=OTHER_SECRET) == "accepted"
 
 

@@ -65,7 +65,7 @@ def test_attempts_are_listed_newest_first_until_pruned(
     assert rest["next_page_token"] is None
     assert admin.get(paths[1]).json["attempts"] == reported
     assert "secret text" not in admin.get(paths[1]).text
-    pruner = make_job("pruner", world.state.database)
+    pruner = make_job("cleanup", world.state.database)
     assert pruner.run_once()["callback_attempt"] == 0
     world.pass_time(31 * 86400)
     assert pruner.run_once()["callback_attempt"] == 3

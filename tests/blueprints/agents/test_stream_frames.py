@@ -17,7 +17,7 @@ from blueprints.agents.stream import (
     ready_frame,
 )
 from restante.notifications.hub import Hub
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante_server.client_socket import ClientSocket
 from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream
 
@@ -76,7 +76,7 @@ def test_frames_are_sent_in_order(streams: OpenStreams, stream: Stream) -> None:
     frames = FrameIterator(streams, stream, b"first")
     assert next(frames) == b"first"
     streams.hub.publish(
-        [Notification(AGENT_ID, PROJECT_ID, 7), Notification(AGENT_ID, PROJECT_ID, 8)]
+        [InboxSignal(AGENT_ID, PROJECT_ID, 7), InboxSignal(AGENT_ID, PROJECT_ID, 8)]
     )
     stream.request_heartbeat()
     assert next(frames) == notification_frame(8) + b"event: heartbeat\ndata: {}\n\n"
@@ -95,15 +95,15 @@ def test_rapid_notifications_are_coalesced_into_one_frame(
 
     def ring_meanwhile(seconds: float) -> None:
         pauses.append(seconds)
-        streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, head) for head in range(3, 100)])
+        streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, head) for head in range(3, 100)])
 
     clock = SimpleNamespace(monotonic=lambda: 100.0, sleep=ring_meanwhile)
     monkeypatch.setattr("blueprints.agents.stream.time", clock)
     frames = FrameIterator(streams, stream, b"first")
     next(frames)
-    streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, 1)])
+    streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, 1)])
     assert next(frames) == notification_frame(1)
-    streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, 2)])
+    streams.hub.publish([InboxSignal(AGENT_ID, PROJECT_ID, 2)])
     assert next(frames) == notification_frame(99)
     assert pauses == [pytest.approx(NOTIFICATION_GAP_SECONDS)]
     assert not stream.notified

@@ -211,7 +211,7 @@ def test_agents_get_tickets_only_for_their_own_inbox(
 
 def test_expired_tickets_are_deleted(world: World, alice: Caller) -> None:
     create_ticket(alice)
-    assert make_job("pruner", world.state.database).run_once()["subscribe_ticket"] == 0
+    assert make_job("cleanup", world.state.database).run_once()["subscribe_ticket"] == 0
     world.pass_time(31)
-    assert make_job("pruner", world.state.database).run_once()["subscribe_ticket"] == 1
+    assert make_job("cleanup", world.state.database).run_once()["subscribe_ticket"] == 1
     assert count_tickets(world) == 0

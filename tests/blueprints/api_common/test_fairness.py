@@ -42,7 +42,7 @@ def test_tenant_without_a_turn_gets_503_but_can_settle(
     (event,) = noisy.claim()
     shared, tenant_id = world.state.scheduler, world.tenants["noisy"]
     for member in range(MAX_RUNNING):
-        shared.turns[Queue.NORMAL].acquire(Owner(tenant_id, member), timeout=0)
+        shared.permits[Queue.NORMAL].acquire(Owner(tenant_id, member), timeout=0)
 
     refused = noisy.get("A/inbox")
     assert (refused.status_code, refused.json["type"]) == (503, "/problems/overloaded")
@@ -73,7 +73,7 @@ def test_requests_return_their_turns_and_memory(world: World, noisy: Caller) -> 
     assert replace(noisy, token="a.b.c").get("A/inbox").status_code == 401
     assert noisy.claim()[0]["payload"]["text"] == text
     pools = shared.request_memory, shared.response_memory, shared.connections
-    assert not any(pool._used for pool in (*pools, *shared.turns.values()))
+    assert not any(pool._used for pool in (*pools, *shared.permits.values()))
 
 
 def test_settlement_endpoints_exist(world: World) -> None:
@@ -131,7 +131,7 @@ def test_publish_to_a_locked_inbox_holds_no_turn(world: World, alice: Caller, bo
         queues = state.group_committer._queues
         wait_until(lambda: any(inbox for _, inbox, _ in list(queues)), "the publish is postponed")
         wait_until(lambda: state.scheduler.connections._used, "it waits for the lock")
-        assert not state.scheduler.turns[Queue.NORMAL]._used
+        assert not state.scheduler.permits[Queue.NORMAL]._used
         return publish
 
     with ThreadPoolExecutor(1) as threads:
@@ -139,16 +139,16 @@ def test_publish_to_a_locked_inbox_holds_no_turn(world: World, alice: Caller, bo
     assert len(alice.claim()) == 1
 
 
-def test_anonymous_requests_of_one_ipv6_host_take_turns_as_one(
+def test_anonymous_requests_of_one_ipv6_host_start_round_as_one(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    owners, take_turn = set[Owner](), scheduler.Ticket.take_turn
+    owners, acquire_permit = set[Owner](), scheduler.Ticket.acquire_permit
 
     def record(ticket: scheduler.Ticket) -> None:
         owners.add(ticket.owner)
-        take_turn(ticket)
+        acquire_permit(ticket)
 
-    monkeypatch.setattr(scheduler.Ticket, "take_turn", record)
+    monkeypatch.setattr(scheduler.Ticket, "acquire_permit", record)
     for address in (
         "2001:db8::1",
         "2001:db8::2",
@@ -197,10 +197,10 @@ def test_requests_that_wait_for_an_inbox_hold_no_turn_and_share_a_connection(
         for number in range(count):
             sent.append(threads.submit(send, number))
             wait_until(
-                lambda: sum(not t.needs_turn for t in list(tickets)) == len(sent),
+                lambda: sum(not t.needs_permit for t in list(tickets)) == len(sent),
                 "the request waits",
             )
-        assert not any(pool._used for pool in shared.turns.values())
+        assert not any(pool._used for pool in shared.permits.values())
         assert shared.connections._used <= 1
         bob.publish(bob)
         assert len(bob.claim()) == 1

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from functools import partial
+from itertools import pairwise
 
 import pytest
+from flask import before_render_template, template_rendered
+from sqlalchemy import event
 
 from blueprints.console.inboxes.agent import EVENTS_PER_PAGE
 from restante.permissions.roles import Role
 from restante.reporting.stats.series import RANGES
-from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.browser import Browser, audit_entries, make_member, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import (
     check_markup,
@@ -112,3 +115,38 @@ def test_every_platform_page_passes_the_page_checks(world: World) -> None:
     for path in paths:
         assert browser.get(path).status_code == 200
         check_page(browser, path)
+
+
+def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> None:
+    def count_statements() -> dict[str, int]:
+        counts = {}
+        for path in pages_of(world.app, Role.TENANT_ADMIN, values):
+            browser.get(path)  # This fills the caches.
+            steps.clear()
+            browser.get(path)
+            assert ("render", "SQL") not in pairwise(steps), path
+            counts[path] = steps.count("SQL")
+        return counts
+
+    def add_rows(*names: str) -> None:
+        for name in names:
+            create_resources(world, "acme", name)
+            make_member(world, email=f"{name}@example.com")
+
+    def note_statement(*_args: object) -> None:
+        steps.append("SQL")
+
+    values, steps = seed_url_values(world), list[str]()
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    add_rows("second")
+    event.listen(engine := world.state.database.engine, "before_cursor_execute", note_statement)
+    with (
+        before_render_template.connected_to(lambda *_, **__: steps.append("render")),
+        template_rendered.connected_to(lambda *_, **__: steps.append("done")),
+    ):
+        few = count_statements()
+        add_rows("third", "fourth", "fifth")
+        many = count_statements()
+    event.remove(engine, "before_cursor_execute", note_statement)
+    assert sum(few.values()) > 300
+    assert not [(path, few[path], count) for path, count in many.items() if count > few[path]]

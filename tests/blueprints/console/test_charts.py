@@ -20,7 +20,7 @@ from tests.support.jobs import make_job
 def sample(world: World, after_seconds: float = 0) -> None:
     world.pass_time(after_seconds)
     make_job("history", world.state.database, counters=world.state.counters).run_once()
-    make_job("sampler", world.state.database).run_once()
+    make_job("sample", world.state.database).run_once()
 
 
 def complete(agent: Caller, count: int) -> None:

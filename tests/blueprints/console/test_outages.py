@@ -204,7 +204,7 @@ def test_growth_during_an_outage_has_no_alert_of_its_own(
 ) -> None:
     monkeypatch.setattr(alerts, "MIN_GROWTH", 1)
     report(alice)
-    make_job("sampler", world.state.database).run_once()
+    make_job("sample", world.state.database).run_once()
     world.pass_time(900)
     for _ in range(2):
         bob.publish(alice)

@@ -100,12 +100,12 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
     alice.publish(bob)
     world.pass_time(31)
     assert bob.get("A/inbox/stats").json["pending"] == 2
-    make_job("sampler", database).run_once()
+    make_job("sample", database).run_once()
     world.pass_time(GROWTH_PERIOD.total_seconds() + 5)
     assert bob.get("A/inbox/stats").json["claimable"] == 2
     body = {"recipients": [bob.id], "project": "main", "type": "note", "payload": {}}
     assert alice.post("events", {"events": [body] * MIN_GROWTH}).status_code == 201
-    make_job("sampler", database).run_once()
+    make_job("sample", database).run_once()
     browser = signed_in(world)
     browser.get("/overview")
     assert alert_titles(browser) == [
@@ -130,7 +130,7 @@ def test_grouped_alert_links_to_a_filtered_sorted_list(
     alice.publish(bob)
     for _ in range(2):
         bob.publish(alice)
-    make_job("sampler", world.state.database).run_once()
+    make_job("sample", world.state.database).run_once()
     world.pass_time(3_600)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for state, begins in (
@@ -188,7 +188,7 @@ def test_figures_follow_the_project_filter_and_link_to_lists(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     alice.publish(bob)
-    make_job("sampler", world.state.database).run_once()
+    make_job("sample", world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/overview?project=other")
     assert figures(browser)["Pending"] == "0"

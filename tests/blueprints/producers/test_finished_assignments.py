@@ -68,7 +68,7 @@ def test_finished_assignment_is_pruned_after_event_retention(
     settle(one, "ack")
     for days, kept in ((29, 2), (2, 1)):
         world.pass_time(days * 86_400)
-        make_job("pruner", world.state.database).run_once()
+        make_job("cleanup", world.state.database).run_once()
         for table in (Assignment.__table__, AssignmentEvent.__table__, AssignmentRouting.__table__):
             assert count_rows(world, table) == kept
 
@@ -77,7 +77,7 @@ def test_sticky_key_is_pruned_after_90_days(world: World, one: Caller, producer:
     assign(producer, one, policy="sticky", sticky_key="acme/site")
     for days, kept in ((89, 1), (2, 0)):
         world.pass_time(days * 86_400)
-        make_job("pruner", world.state.database).run_once()
+        make_job("cleanup", world.state.database).run_once()
         assert count_rows(world, AssignmentSticky.__table__) == kept
 
 

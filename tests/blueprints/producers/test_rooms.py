@@ -240,7 +240,7 @@ def test_posts_are_pruned_after_event_retention(world: World, alice: Caller, bob
     set_rules(world.state.database, retention_seconds=60)
     world.pass_time(50)
     alice.post(path, {"content": "young"})
-    pruner = make_job("pruner", world.state.database)
+    pruner = make_job("cleanup", world.state.database)
     assert pruner.run_once()["room_post"] == 0
     world.pass_time(20)
     assert pruner.run_once()["room_post"] == 1

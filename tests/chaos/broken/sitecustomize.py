@@ -143,11 +143,11 @@ def no_lost_commit_check(lost_commits: Any) -> None:
 
 BROKEN = {
     "no_lost_commit_check": ("restante.storage.mysql.lost_commits", no_lost_commit_check),
-    "stale_ordering_keys": ("restante.inbox.publishing.requests", stale_ordering_keys),
+    "stale_ordering_keys": ("restante.inbox.publishing.publish", stale_ordering_keys),
     "refund_failed_runs": ("restante.inbox.leasing.resume", refund_failed_runs),
     "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),
     "no_fence": ("restante.lifecycle", no_fence),
-    "commit_before_event": ("restante.inbox.publishing.requests", commit_before_event),
+    "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
     "expire_without_recheck": ("restante.inbox.timers", expire_without_recheck),
     "late_oldest_cursor": ("restante_server.jobs.retention", late_oldest_cursor),
 }

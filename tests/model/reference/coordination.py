@@ -264,7 +264,7 @@ class Coordination(Resuming):
             ],
         }
 
-    def take_turn(
+    def acquire_permit(
         self,
         agent: str,
         settlements: Sequence[Settle],

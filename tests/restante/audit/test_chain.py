@@ -11,7 +11,6 @@ import pytest
 from sqlalchemy import event, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.agents import create_agent
 from restante.accounts.members import AdminCaller
 from restante.accounts.projects import create_project
@@ -24,12 +23,13 @@ from restante.audit.entries import (
     Actor,
     ActorKind,
     AuditContext,
-    AuditEntry,
     AuditOutcome,
+    NewAuditEntry,
 )
 from restante.audit.listing import list_entries, read_entry
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
+from restante.models.audit import AuditEntry
 from testkit.factories import Tenant
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
@@ -40,23 +40,21 @@ BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")
 
 def add(database: TestDatabase, *reasons: str, tenant_id: bytes | None = TENANT) -> None:
     for reason in reasons:
-        entry = AuditEntry(tenant_id, BY, Action.AGENT_PAUSE, "agt_1", reason=reason)
+        entry = NewAuditEntry(tenant_id, BY, Action.AGENT_PAUSE, "agt_1", reason=reason)
         database.run(lambda s, e=entry: record_entry(s, e))
 
 
 def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
-    query = select(models.audit.AuditEntry.__table__).where(
-        models.audit.AuditEntry.chain_id == chain_id
-    )
+    query = select(AuditEntry.__table__).where(AuditEntry.chain_id == chain_id)
     return database.run(
-        lambda s: (
-            s.connection().execute(query.order_by(models.audit.AuditEntry.number)).mappings().all()
-        )
+        lambda s: s.connection().execute(query.order_by(AuditEntry.number)).mappings().all()
     )
 
 
 def test_entry_stores_its_fields(database: TestDatabase) -> None:
-    refused = AuditEntry(TENANT, BY, Action.TOKEN_REFUSE, "agt_1", AuditOutcome.REFUSED, "revoked")
+    refused = NewAuditEntry(
+        TENANT, BY, Action.TOKEN_REFUSE, "agt_1", AuditOutcome.REFUSED, "revoked"
+    )
 
     def record_in_two_chains(session: Session) -> None:
         record_entry(session, refused)
@@ -203,9 +201,7 @@ def test_entry_is_read_with_its_chain_position(database: TestDatabase) -> None:
     assert (found.before, found.after) == (oldest.entry_id, None)
     database.run(
         lambda s: s.connection().execute(
-            update(models.audit.AuditEntry)
-            .where(models.audit.AuditEntry.number == 2)
-            .values(reason="another")
+            update(AuditEntry).where(AuditEntry.number == 2).values(reason="another")
         )
     )
     assert not database.run(lambda s: read_entry(s, TENANT, newest.entry_id)).intact

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from restante import models
 from restante.audit.entries import (
     REMOVED,
     Action,
     Actor,
     ActorKind,
     AuditContext,
-    AuditEntry,
     AuditOutcome,
+    NewAuditEntry,
 )
+from restante.models.audit import AuditEntry
 
 SECRETS = (
     ("rst_ZFq8QyH2cX1v9m3J0aVwE7", "ZFq8QyH2cX1v9m3J0aVwE7"),
@@ -30,7 +30,9 @@ SECRETS = (
 @pytest.mark.parametrize(("text", "secret"), SECRETS)
 def test_secrets_are_removed(text: str, secret: str) -> None:
     by = AuditContext(Actor(ActorKind.CLIENT, f"x {text}"), text, text)
-    entry = AuditEntry(None, by, Action.TOKEN_REFUSE, f"x {text}", reason=f"it said {text} twice")
+    entry = NewAuditEntry(
+        None, by, Action.TOKEN_REFUSE, f"x {text}", reason=f"it said {text} twice"
+    )
     for member in (by.actor.id, by.address, by.request_id, entry.target, entry.reason):
         assert member is not None
         assert REMOVED in member
@@ -39,7 +41,7 @@ def test_secrets_are_removed(text: str, secret: str) -> None:
 
 def test_secret_at_truncation_point_is_fully_removed() -> None:
     text = "w" * 495 + " rst_ZFq8QyH2cX1v9m3J0aVwE7"
-    entry = AuditEntry(
+    entry = NewAuditEntry(
         None, AuditContext(Actor(ActorKind.SERVER)), Action.TOKEN_REFUSE, reason=text
     )
     assert entry.reason is not None
@@ -49,19 +51,19 @@ def test_secret_at_truncation_point_is_fully_removed() -> None:
 def test_unstorable_values_are_sanitized_and_truncated() -> None:
     by = AuditContext(Actor(ActorKind.CLIENT, " \udcff\x00ü "), "ü" * 99, "\n")
     assert (by.actor.id, by.address, by.request_id) == ("ü", "?" * 45, None)
-    entry = AuditEntry(None, by, Action.TOKEN_REFUSE, "t" * 999, reason="w " * 999)
+    entry = NewAuditEntry(None, by, Action.TOKEN_REFUSE, "t" * 999, reason="w " * 999)
     assert (len(entry.target or ""), len(entry.reason or "")) == (190, 499)
 
 
 def test_plain_text_is_unchanged() -> None:
     text = "Token of a disabled agent; the secret was rotated (ticket #12, agent:p1:read)"
-    entry = AuditEntry(
+    entry = NewAuditEntry(
         None, AuditContext(Actor(ActorKind.SERVER)), Action.TOKEN_REFUSE, reason=text
     )
     assert entry.reason == text
 
 
 def test_actions_fit_their_column() -> None:
-    assert all(a.isascii() and len(a) <= models.audit.AuditEntry.action.type.length for a in Action)
-    assert all(len(k) <= models.audit.AuditEntry.actor_kind.type.length for k in ActorKind)
-    assert all(len(o) <= models.audit.AuditEntry.outcome.type.length for o in AuditOutcome)
+    assert all(a.isascii() and len(a) <= AuditEntry.action.type.length for a in Action)
+    assert all(len(k) <= AuditEntry.actor_kind.type.length for k in ActorKind)
+    assert all(len(o) <= AuditEntry.outcome.type.length for o in AuditOutcome)

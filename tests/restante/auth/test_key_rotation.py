@@ -94,7 +94,7 @@ def test_key_is_published_before_and_after_its_signing_period(
 
 def test_expired_keys_are_pruned(database: TestDatabase, keys: TokenKeys) -> None:
     (new,) = rotate(database).created
-    pruner = make_job("pruner", database)
+    pruner = make_job("cleanup", database)
     pass_time(database, AFTER_PUBLICATION)
     assert pruner.run_once()["server_key"] == 0
     pass_time(database, VERIFY_GRACE.total_seconds())

@@ -217,7 +217,7 @@ def test_old_job_is_pruned_with_its_remaining_events(inbox: AgentInbox) -> None:
     stop_canary_job(inbox)
     for days, expected in ((29, 0), (2, 1)):
         pass_time(inbox.database, days=days)
-        assert make_job("pruner", inbox.database).run_once()["bulk_job"] == expected
+        assert make_job("cleanup", inbox.database).run_once()["bulk_job"] == expected
     for table in (BulkJob.__table__, BulkJobItem.__table__):
         assert inbox.run(lambda s, table=table: s.execute(select(table)).all()) == []
 

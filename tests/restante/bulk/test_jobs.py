@@ -115,7 +115,7 @@ def test_another_worker_resumes_job_after_crash(inbox: AgentInbox) -> None:
 def test_job_continues_across_bounded_passes(inbox: AgentInbox) -> None:
     poison(inbox, BATCH_SIZE + 5)
     job_id = start(inbox, order(EVERYTHING))
-    assert make_job("triage", inbox.database).run_once() == {"events": BATCH_SIZE, "more": 1}
+    assert make_job("bulk_jobs", inbox.database).run_once() == {"events": BATCH_SIZE, "more": 1}
     work_off(inbox)
     assert (read(inbox, job_id).done, read(inbox, job_id).state) == (
         BATCH_SIZE + 5,
@@ -126,14 +126,14 @@ def test_job_continues_across_bounded_passes(inbox: AgentInbox) -> None:
 def test_slow_job_lets_a_removal_start_after_one_batch(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante_server.jobs.passes.TURN_SECONDS", 0)
+    monkeypatch.setattr("restante_server.jobs.passes.TIME_SLICE_SECONDS", 0)
     monkeypatch.setattr(Job, "is_looping", True)
     poison(inbox, JOB_BATCH_SIZE + 1)
     job_id = start(inbox, order(EVERYTHING))
     removed = inbox.tenant.agent()
     event_id = removed.publish().event_id
     removed.run(removed.removing())
-    worker = make_job("triage", inbox.database)
+    worker = make_job("bulk_jobs", inbox.database)
     worker.run_once()
     worker.run_once()
     assert (read(inbox, job_id).done, removed.state(event_id)) == (JOB_BATCH_SIZE, State.CANCELLED)

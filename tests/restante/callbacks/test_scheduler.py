@@ -66,7 +66,7 @@ def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, inbox: 
     assert first.run_lease(turn) == 0
 
 
-def test_the_tenants_take_turns(hooks: Hooks, database: TestDatabase) -> None:
+def test_the_tenants_start_round(hooks: Hooks, database: TestDatabase) -> None:
     loud, quiet = make_tenant(database), make_tenant(database)
     boxes = [loud.agent(verbs=VERBS) for _ in range(4)] + [quiet.agent(verbs=VERBS)]
     for number, box in enumerate(boxes):

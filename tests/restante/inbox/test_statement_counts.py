@@ -18,7 +18,7 @@ from sqlalchemy import event
 from restante.inbox import summary
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release
-from restante.inbox.publishing.requests import publish_requests
+from restante.inbox.publishing.publish import publish_requests
 from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Tenant

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from restante.notifications.hub import Hub
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from testkit.waiting import wait_until
 
 ME, OTHER = b"m" * 16, b"o" * 16
@@ -19,16 +19,16 @@ def test_notification_reaches_only_matching_subscribers() -> None:
         hub.subscribe(ME, [Q]),
         hub.subscribe(OTHER, [P]),
     )
-    hub.publish([Notification(ME, P, 5)])
+    hub.publish([InboxSignal(ME, P, 5)])
     assert (mine.consume(), foreign.consume(), elsewhere.consume()) == (True, False, False)
 
 
 def test_head_advances_for_any_project() -> None:
     hub = Hub()
     bell = hub.subscribe(ME, [P])
-    hub.publish([Notification(ME, Q, 7)])
+    hub.publish([InboxSignal(ME, Q, 7)])
     assert (bell.notified, bell.head) == (False, 7)
-    hub.publish([Notification(ME, P, 6)])
+    hub.publish([InboxSignal(ME, P, 6)])
     assert (bell.notified, bell.head) == (True, 7)
 
 
@@ -36,7 +36,7 @@ def test_unconsumed_notifications_coalesce() -> None:
     hub = Hub()
     bell = hub.subscribe(ME, [P])
     for head in range(1, 1001):
-        hub.publish([Notification(ME, P, head)])
+        hub.publish([InboxSignal(ME, P, head)])
     assert hub.wake_count == 1
     assert bell.wait(0)
     assert not bell.wait(0)
@@ -46,7 +46,7 @@ def test_unconsumed_notifications_coalesce() -> None:
 def test_notification_before_wait_is_not_lost() -> None:
     hub = Hub()
     with hub.subscribe(ME, [P]) as bell:
-        hub.publish([Notification(ME, P)])
+        hub.publish([InboxSignal(ME, P)])
         assert bell.wait(0)
 
 
@@ -54,7 +54,7 @@ def test_unsubscribing_stops_notifications_and_frees_state() -> None:
     hub = Hub()
     with hub.subscribe(ME, [P]) as bell, hub.subscribe(ME, [P]):
         pass
-    assert hub.deliver([Notification(ME, P)]) == 0
+    assert hub.deliver([InboxSignal(ME, P)]) == 0
     assert not bell.notified
     assert hub.is_empty
     bell.close()  # again
@@ -65,7 +65,7 @@ def test_a_waiting_thread_is_woken() -> None:
     bell = hub.subscribe(ME, [P])
     thread = threading.Thread(target=lambda: bell.wait(30) and heard.set())
     thread.start()
-    hub.publish([Notification(ME, P)])
+    hub.publish([InboxSignal(ME, P)])
     assert heard.wait(30)
     thread.join(30)
 
@@ -86,7 +86,7 @@ def test_draining_ends_waits_without_notifying() -> None:
 def test_only_local_notifications_are_forwarded() -> None:
     hub, forwarded = Hub(), []
     hub.forward = forwarded.extend
-    hub.deliver([Notification(ME, P)])
+    hub.deliver([InboxSignal(ME, P)])
     assert forwarded == []
-    hub.publish([Notification(ME, P, 3)])
-    assert forwarded == [Notification(ME, P, 3)]
+    hub.publish([InboxSignal(ME, P, 3)])
+    assert forwarded == [InboxSignal(ME, P, 3)]

@@ -6,10 +6,10 @@ import pytest
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.inbox.publishing.publish import publish
+from restante.models.notifications import Notification
 from restante.notifications.hub import Hub
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
@@ -22,7 +22,7 @@ def hub(database: TestDatabase) -> Hub:
 
 
 def wakes(database: TestDatabase) -> int:
-    count = select(func.count()).select_from(models.notifications.Notification)
+    count = select(func.count()).select_from(Notification)
     return database.run(lambda session: session.execute(count).scalar_one())
 
 
@@ -93,9 +93,9 @@ def test_settling_key_head_notifies_for_next_event(hub: Hub, inbox: AgentInbox) 
 
 
 def test_notification_has_inbox_project_and_head(database: TestDatabase, inbox: AgentInbox) -> None:
-    told: list[Notification] = []
+    told: list[InboxSignal] = []
     database.context.on_notify = told.extend
     inbox.publish()
     inbox.publish(project="q")
     p, q = (inbox.tenant.projects[slug].id for slug in "pq")
-    assert told == [Notification(inbox.id, p, 1), Notification(inbox.id, q, 2)]
+    assert told == [InboxSignal(inbox.id, p, 1), InboxSignal(inbox.id, q, 2)]

@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.peers import MAX_PER_DATAGRAM, LocalPeers, pack, unpack
 from testkit.serving import scratch
 from testkit.waiting import wait_until
 
 P = b"p" * 16
-Heard = list[Notification]
+Heard = list[InboxSignal]
 
 
-def make_notifications(count: int) -> list[Notification]:
-    return [Notification(number.to_bytes(16), P, number or None) for number in range(count)]
+def make_notifications(count: int) -> list[InboxSignal]:
+    return [InboxSignal(number.to_bytes(16), P, number or None) for number in range(count)]
 
 
 @pytest.fixture
@@ -50,10 +50,10 @@ def test_all_peers_except_sender_receive_notification(
     start_peer: Callable[[], tuple[LocalPeers, Heard]],
 ) -> None:
     (first, own), (_, second), (_, third) = start_peer(), start_peer(), start_peer()
-    first.broadcast([Notification(b"m" * 16, P, 5), Notification(b"m" * 16, P)])
+    first.broadcast([InboxSignal(b"m" * 16, P, 5), InboxSignal(b"m" * 16, P)])
     for heard in (second, third):
         wait_until(lambda heard=heard: len(heard) == 2, "the rings")
-        assert set(heard) == {Notification(b"m" * 16, P, 5), Notification(b"m" * 16, P)}
+        assert set(heard) == {InboxSignal(b"m" * 16, P, 5), InboxSignal(b"m" * 16, P)}
     assert own == []
 
 

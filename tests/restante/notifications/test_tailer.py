@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import delete, insert
 
-from restante import models
-from restante.notifications.notify import Notification
+from restante.models.notifications import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.tailer import (
     GAP_TIMEOUT_SECONDS,
     MAX_GAPS,
@@ -41,15 +41,13 @@ def drop_deleted_rows(database: TestDatabase) -> None:
     """
     if database.dialect == "mysql":
         with database.engine.begin() as connection:
-            connection.exec_driver_sql(
-                f"TRUNCATE TABLE {models.notifications.Notification.__tablename__}"
-            )
+            connection.exec_driver_sql(f"TRUNCATE TABLE {Notification.__tablename__}")
 
 
 def put(database: TestDatabase, *ids: int) -> None:
     """Insert notification rows with these IDs, using each ID as the head."""
     rows = [{"notification_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]
-    database.run(lambda session: session.execute(insert(models.notifications.Notification), rows))
+    database.run(lambda session: session.execute(insert(Notification), rows))
 
 
 def read(database: TestDatabase, tailer: Tailer) -> list[int | None]:
@@ -108,7 +106,7 @@ def test_row_of_a_long_transaction_is_found_at_its_commit(
     read(database, tailer)
     with database.engine.begin() as application:
         row = {"notification_id": 2, "recipient_id": ME, "project_id": P, "head": 2}
-        application.execute(insert(models.notifications.Notification), row)
+        application.execute(insert(Notification), row)
         put(database, 4, 5)
         assert read(database, tailer) == [4, 5]
         for _ in range(2):
@@ -156,7 +154,7 @@ def test_restarted_id_sequence_is_followed(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1000)
     read(database, tailer)
-    database.run(lambda session: session.execute(delete(models.notifications.Notification)))
+    database.run(lambda session: session.execute(delete(Notification)))
     put(database, 3)
     assert read(database, tailer) == []
     put(database, 4)
@@ -167,8 +165,8 @@ def test_unknown_head_stays_none(database: TestDatabase) -> None:
     tailer = Tailer()
     database.run(tailer.read)
     row = {"recipient_id": ME, "project_id": P, "head": None}
-    database.run(lambda session: session.execute(insert(models.notifications.Notification), row))
-    assert tailer.advance(database.run(tailer.read)) == [Notification(ME, P, None)]
+    database.run(lambda session: session.execute(insert(Notification), row))
+    assert tailer.advance(database.run(tailer.read)) == [InboxSignal(ME, P, None)]
 
 
 def test_notifications_are_pruned_after_a_minute(database: TestDatabase, clock: Clock) -> None:

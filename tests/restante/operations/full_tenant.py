@@ -11,7 +11,7 @@ from sqlalchemy import Column, Table, insert, select, update
 
 from restante.accounts.suspension import set_suspended
 from restante.audit.chain import record_entry
-from restante.audit.entries import IN_PROCESS, Action, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, NewAuditEntry
 from restante.auth.audiences import Audience
 from restante.ids import Prefix, encode_id
 from restante.models import metadata
@@ -158,7 +158,7 @@ def start_full_tenant(database: Database, marker: str) -> FullTenant:
     full = FullTenant(database, marker, make_tenant(database).agent())
     rename = update(Tenant).where(Tenant.tenant_id == full.id).values(name=marker)
     database.run(lambda session: session.execute(rename))
-    created = AuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
+    created = NewAuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
     database.run(lambda session: record_entry(session, created))
     _add_events(full)
     return full

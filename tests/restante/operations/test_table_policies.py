@@ -12,7 +12,7 @@ from sqlalchemy import Table, func, select
 from restante.callbacks.scheduler import Capacity, lease_callbacks
 from restante.models import metadata
 from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, InboxEvent
-from restante.models.policies import POLICIES, Job, NotPruned
+from restante.models.policies import POLICIES, NotPruned, PrunedBy
 from restante.notifications import tailer
 from restante_server.jobs.runtime import make_maintenance_jobs
 from testkit.factories import pass_time
@@ -31,7 +31,7 @@ def count_rows(database: TestDatabase) -> dict[Table, int]:
 def test_every_table_has_a_job_that_prunes_it_or_a_reason() -> None:
     assert {table.name for table in metadata.sorted_tables if table not in POLICIES} == set()
     for policy in POLICIES.values():
-        assert isinstance(policy.pruning, Job) or len(policy.pruning.reason.split()) >= 5
+        assert isinstance(policy.pruning, PrunedBy) or len(policy.pruning.reason.split()) >= 5
 
 
 def test_every_table_is_in_the_reference() -> None:
@@ -55,7 +55,7 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
     for table, policy in POLICIES.items():
         if not isinstance(policy.pruning, NotPruned):
             full.fill(table)
-    jobs = [job for job in make_maintenance_jobs(database) if job.name in set(Job)]
+    jobs = [job for job in make_maintenance_jobs(database) if job.name in set(PrunedBy)]
     deleted_by: dict[Table, set[str]] = defaultdict(set)
     before = count_rows(database)
     for _ in range(3):
@@ -70,7 +70,7 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
     assert {
         table.name: deleted_by[table]
         for table, policy in POLICIES.items()
-        if isinstance(policy.pruning, Job) and policy.pruning not in deleted_by[table]
+        if isinstance(policy.pruning, PrunedBy) and policy.pruning not in deleted_by[table]
     } == {}
     for table in (InboxEvent, EventFailure, EventHistory):
         query = select(table.c.event_id)

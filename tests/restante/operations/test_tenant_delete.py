@@ -9,13 +9,12 @@ from typing import Any
 import pytest
 from sqlalchemy import Table, insert
 
-from restante import models
 from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, record_entry
-from restante.audit.entries import IN_PROCESS, Action, AuditEntry
+from restante.audit.entries import IN_PROCESS, Action, NewAuditEntry
 from restante.errors import NotFound
 from restante.ids import new_id
-from restante.models.audit import AuditChain
+from restante.models.audit import AuditChain, AuditEntry
 from restante.models.inbox import EventHistory, InboxEvent
 from restante.models.policies import POLICIES
 from restante.operations import tenant_rows
@@ -48,7 +47,7 @@ def dump_tenants(database: TestDatabase) -> Dump:
     rows = {
         t: r for t, r in dump(database).items() if POLICIES[t].owners or t.name == "restante_tenant"
     }
-    for table in (AuditChain.__table__, models.audit.AuditEntry.__table__):
+    for table in (AuditChain.__table__, AuditEntry.__table__):
         rows[table] = {row for row in rows[table] if row[0] != PLATFORM_CHAIN_ID}
     return rows
 
@@ -106,10 +105,10 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
 ) -> None:
     full = make_full_tenant(sqlite_database, "doomed")
     full.set_suspended(suspended=True)
-    refusal = AuditEntry(full.id, IN_PROCESS, Action.TOKEN_REFUSE, reason=full.marker)
+    refusal = NewAuditEntry(full.id, IN_PROCESS, Action.TOKEN_REFUSE, reason=full.marker)
 
     def write_late(table: Table, _count: int) -> None:
-        if table is not models.audit.AuditEntry.__table__:
+        if table is not AuditEntry.__table__:
             sqlite_database.run(lambda session: record_entry(session, refusal))
         if table is InboxEvent.__table__:
             row = {"event_id": full.quarantined_id, "entry_id": new_id(), "generation": 1}
@@ -121,7 +120,7 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
         delete(full, write_late)
         return depths
 
-    sampler = make_job("sampler", sqlite_database)
+    sampler = make_job("sample", sqlite_database)
     measure = stats._iter_depths
     monkeypatch.setattr(stats, "_iter_depths", delete_after_measuring)
     sampler.run_once()

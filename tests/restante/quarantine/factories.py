@@ -44,7 +44,7 @@ def read(inbox: AgentInbox, job_id: bytes) -> jobs.TriageJob:
 
 def work_off(inbox: AgentInbox) -> int:
     """Run bulk jobs until none is due."""
-    worker, did = make_job("triage", inbox.database), 0
+    worker, did = make_job("bulk_jobs", inbox.database), 0
     while (done := worker.run_once()).get("more"):
         did += done["events"]
     return did

@@ -18,7 +18,7 @@ from restante.reporting.alerts import LONG_WAIT, load_alerts
 from restante.reporting.conversations import load_thread
 from restante.reporting.event_detail import inspect_event, read_payload
 from restante.reporting.inbox_events import (
-    InboxEvent,
+    ListedEvent,
     count_finished,
     list_events,
 )
@@ -36,9 +36,9 @@ def operator(tenant_id: bytes) -> AdminCaller:
 
 def events(
     inbox: AgentInbox, status: Status | None, limit: int = 2, *, newest_first: bool = False
-) -> list[InboxEvent]:
+) -> list[ListedEvent]:
     """Return the events from all pages."""
-    found: list[InboxEvent] = []
+    found: list[ListedEvent] = []
     token = None
     public_id = encode_id(Prefix.AGENT, inbox.agent.id)
     who = operator(inbox.tenant.id)

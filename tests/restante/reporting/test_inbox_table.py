@@ -184,11 +184,11 @@ def test_inbox_history_omits_empty_inboxes_and_is_pruned(
 ) -> None:
     inbox.tenant.agent()
     inbox.publish()
-    make_job("sampler", database).run_once()
+    make_job("sample", database).run_once()
     rows = select(InboxHistory.recipient_id)
     assert {row.recipient_id for row in inbox.run(lambda s: s.execute(rows).all())} == {inbox.id}
     pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
-    while make_job("pruner", database).run_once()["inbox_history"]:
+    while make_job("cleanup", database).run_once()["inbox_history"]:
         pass
     assert inbox.run(lambda s: s.execute(rows).all()) == []
     assert inbox.run(lambda s: write_depth_history(s, database_now(s), [])) == 0

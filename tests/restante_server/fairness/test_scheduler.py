@@ -36,7 +36,7 @@ def shared(clock: Mock, monkeypatch: pytest.MonkeyPatch) -> Scheduler:
 
 
 def take_all_turns(shared: Scheduler, tenant: bytes, queue: Queue = Queue.NORMAL) -> int:
-    return sum(shared.turns[queue].acquire(Owner(tenant, n), timeout=0) for n in range(200))
+    return sum(shared.permits[queue].acquire(Owner(tenant, n), timeout=0) for n in range(200))
 
 
 def test_each_tenant_has_its_own_share_of_each_queue(shared: Scheduler) -> None:
@@ -58,10 +58,10 @@ def test_share_is_small_until_the_other_tenant_is_idle(shared: Scheduler, clock:
 
 
 def test_tenant_with_a_backlog_gives_way_to_a_running_request(shared: Scheduler) -> None:
-    turns, quiet = shared.turns[Queue.NORMAL], Ticket(shared, QUIET, Queue.URGENT)
+    turns, quiet = shared.permits[Queue.NORMAL], Ticket(shared, QUIET, Queue.URGENT)
     turns.force(NOISY, SHARES[Queue.NORMAL].alone)
     take_all_turns(shared, ANONYMOUS)
-    quiet.take_turn()
+    quiet.acquire_permit()
     assert not shared.must_give_way(NOISY.tenant, Queue.NORMAL)
     with ThreadPoolExecutor(1) as threads:
         threads.submit(turns.acquire, NOISY, timeout=PATIENCE_SECONDS)
@@ -112,13 +112,13 @@ def test_large_body_is_not_read_without_memory(shared: Scheduler) -> None:
 def test_tenant_that_reads_no_responses_can_only_settle(shared: Scheduler) -> None:
     shared.response_memory.force(NOISY, 2 * shared.response_memory.capacity)
     with pytest.raises(Overloaded):
-        Ticket(shared, NOISY).take_turn()
-    Ticket(shared, NOISY, Queue.URGENT).take_turn()
-    Ticket(shared, QUIET).take_turn()
+        Ticket(shared, NOISY).acquire_permit()
+    Ticket(shared, NOISY, Queue.URGENT).acquire_permit()
+    Ticket(shared, QUIET).acquire_permit()
 
 
 def test_upload_holds_no_turn(shared: Scheduler) -> None:
-    ticket, turns = Ticket(shared, NOISY), shared.turns[Queue.NORMAL]
-    ticket.take_turn()
+    ticket, turns = Ticket(shared, NOISY), shared.permits[Queue.NORMAL]
+    ticket.acquire_permit()
     assert ticket.read_body(lambda: b"%d" % turns._used, 10) == b"0"
     assert turns._used == 1

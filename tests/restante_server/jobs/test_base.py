@@ -105,7 +105,7 @@ def test_failure_of_the_last_pass_is_logged(caplog: pytest.LogCaptureFixture) ->
     assert job.run_once() == {"rows": 2}
     run.assert_called_once_with(job)
     job.stop()
-    assert [record.tag for record in caplog.records] == ["service_failed"]
+    assert [record.tag for record in caplog.records] == ["job_failed"]
 
 
 def test_only_a_bug_is_logged_with_its_traceback(caplog: pytest.LogCaptureFixture) -> None:

@@ -88,7 +88,7 @@ def put(database: TestDatabase, table: Table, row: dict[str, Any]) -> None:
 def test_expired_row_is_deleted(database: TestDatabase, name: str) -> None:
     table = metadata.tables[name]
     put(database, table, ROWS[name])
-    cleanup = make_job("pruner", database)
+    cleanup = make_job("cleanup", database)
     pass_time(database, 3500)
     cleanup.run_once()
     assert count(database, table) == 1
@@ -112,7 +112,7 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
     database.run(lambda s: s.execute(insert(Credential), rows))
     reported = {"family_id": family, "principal_id": bytes(16), "tenant_id": bytes(16)}
     put(database, Login.__table__, reported | {"client": "restante-agent", "scopes": ""})
-    cleanup = make_job("pruner", database)
+    cleanup = make_job("cleanup", database)
     cleanup.run_once()
     assert (count(database, Login.__table__), count(database, Credential.__table__)) == (1, 2)
     pass_time(database, days=91)

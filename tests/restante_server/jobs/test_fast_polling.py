@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from restante.notifications.hub import Deduplicator, Hub, Subscription
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante_server.jobs.notifications import (
     FAST_POLL_SECONDS,
     FAST_POLLS_PER_PASS,
@@ -31,7 +31,7 @@ class Process:
 
     def __init__(self, database: TestDatabase, folder: Path, clock: Clock) -> None:
         self.hub, self.deduplicator = Hub(), Deduplicator(clock=clock)
-        self.forwarded: list[Notification] = []
+        self.forwarded: list[InboxSignal] = []
         self.pauses: list[float] = []
         self.during_pause: Callable[[], object] = lambda: None
         host = HostPolling(HostLock(folder / "lock"), self.forwarded.extend)
@@ -96,13 +96,13 @@ def test_fast_poller_forwards_what_did_not_arrive_directly(
     inbox.database.context.on_notify = process.deduplicator.record_direct
     inbox.publish()
     process.job.run_once()
-    assert process.forwarded == [Notification(other.id, inbox.tenant.projects["p"].id, 1)]
+    assert process.forwarded == [InboxSignal(other.id, inbox.tenant.projects["p"].id, 1)]
 
 
 def test_repeated_datagram_does_not_hide_a_later_row_from_the_host(
     host: Sequence[Process], inbox: AgentInbox
 ) -> None:
-    process, notification = host[0], Notification(inbox.id, inbox.tenant.projects["p"].id, 1)
+    process, notification = host[0], InboxSignal(inbox.id, inbox.tenant.projects["p"].id, 1)
     process.job.run_once()
     process.deduplicator.record_direct([notification])
     process.subscribe(inbox)

@@ -170,7 +170,7 @@ def typical(server: Server) -> Installation:
     )
     secrets = SourceSecrets([SECRET_KEY])
     hooked.run(lambda s: source(s, team.tenant.admin, secrets, recipients=["reviewer"]))
-    server.get_job("webhooks")._relay = hooks.relay()
+    server.get_job("callbacks")._relay = hooks.relay()
     team.notifier.depths = server.get_job("member_notifications")._notifier.depths
     server.get_job("member_notifications")._notifier = team.notifier
     server.time.run(SETTLE_SECONDS)
@@ -297,11 +297,11 @@ def test_retention_does_not_pause_while_rows_are_left(
 def test_events_do_not_make_retention_or_the_sampler_run_sooner(
     server: Server, inbox: AgentInbox
 ) -> None:
-    assert server.runs("sampler", within=60)
+    assert server.runs("sample", within=60)
     server.time.run(1)
     inbox.publish()
     inbox.ack(inbox.take_one())
-    assert not server.runs("sampler", within=30)
+    assert not server.runs("sample", within=30)
     assert not server.statements["restante-retention"]
 
 

@@ -103,7 +103,7 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
     ]
 
     database.run(lambda session: session.execute(insert(ClaimRecord), rows))
-    cleanup = make_job("pruner", database)
+    cleanup = make_job("cleanup", database)
     assert cleanup.run_once()["claim_record"] == 0
     pass_time(database, days=2.1)
     assert cleanup.run_once()["claim_record"] >= BATCH_SIZE
@@ -139,7 +139,7 @@ def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -
     pass_time(database, 30)
     # Start at a slot boundary, so that both samplers run in the same slot.
     pass_time(database, SLOT_SECONDS - database.run(database_now).second % SLOT_SECONDS)
-    sampler, other = make_job("sampler", database), make_job("sampler", database)
+    sampler, other = make_job("sample", database), make_job("sample", database)
     assert sampler.run_once()["samples"] > 0
     assert other.run_once() == {"samples": 0}
     figures = database.run(latest_samples)
@@ -161,7 +161,7 @@ def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
     first = agents[0]
     first.publish_many([first.publication(recipients=tuple(a.id for a in agents))])
     first.publish()
-    make_job("sampler", database).run_once()
+    make_job("sample", database).run_once()
     figures = database.run(latest_samples)
     named = {scope for scope, _ in figures if scope != GLOBAL_SCOPE}
     assert len(named) == TOP_INBOXES
@@ -238,7 +238,7 @@ def test_job_group_runs_every_maintenance_job(database: TestDatabase, inbox: Age
     pass_time(database, 2)
     counts = JobGroup(make_maintenance_jobs(database)).run_once()
     assert counts["timers"]["moved"] == 1
-    assert set(counts) >= {"timers", "retention", "pruner", "sampler", "key_rotation"}
+    assert set(counts) >= {"timers", "retention", "cleanup", "sample", "key_rotation"}
 
 
 def test_busy_inboxes_do_not_starve_the_timers_of_others(

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from restante.notifications.hub import Deduplicator
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante_server.jobs import passes
 from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.streams import OpenStreams, Stream
@@ -38,7 +38,7 @@ def test_commit_before_the_first_poll_is_not_missed(
 ) -> None:
     """A worker accepts subscribers before its first poll finds the end of the table."""
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
-    sweeper = make_job("sweeper", database, streams=streams)
+    sweeper = make_job("sweep", database, streams=streams)
     stream, idle = subscribe(inbox), subscribe(inbox.tenant.agent())
     held = streams.hub.subscribe(inbox.id, stream.project_ids)  # a long poll, which is never swept
     inbox.publish()  # as another host would, after both have subscribed
@@ -55,7 +55,7 @@ def test_commit_before_a_table_reset_is_not_missed(
     database: TestDatabase, streams: OpenStreams, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
-    sweeper = make_job("sweeper", database, streams=streams)
+    sweeper = make_job("sweep", database, streams=streams)
     inbox.publish()
     tailing.run_once()
     tailing._tailer._last_id = 2**60
@@ -86,14 +86,14 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
 
     clock.now += 2
     monkeypatch.setattr(passes, "sweep_inboxes", interrupted)
-    assert make_job("sweeper", database, streams=streams).run_once() == {
+    assert make_job("sweep", database, streams=streams).run_once() == {
         "swept": 1,
         "notified": 0,
         "more": 0,
     }
     monkeypatch.setattr(passes, "sweep_inboxes", looked)
     inbox.publish()
-    assert make_job("sweeper", database, streams=streams).run_once() == {
+    assert make_job("sweep", database, streams=streams).run_once() == {
         "swept": 1,
         "notified": 1,
         "more": 0,
@@ -123,10 +123,10 @@ def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
     inbox: AgentInbox,
     clock: Clock,
 ) -> None:
-    sweeper = make_job("sweeper", database, streams=streams)
+    sweeper = make_job("sweep", database, streams=streams)
     stream = subscribe(inbox)
     inbox.publish()
-    streams.hub.publish([Notification(inbox.id, inbox.tenant.projects["p"].id, 1)])
+    streams.hub.publish([InboxSignal(inbox.id, inbox.tenant.projects["p"].id, 1)])
     assert stream.consume()
     rings = 0
     for _ in range(200):
@@ -147,7 +147,7 @@ def test_lost_notification_is_recovered_within_a_minute(
     inbox: AgentInbox,
     clock: Clock,
 ) -> None:
-    sweeper = make_job("sweeper", database, streams=streams)
+    sweeper = make_job("sweep", database, streams=streams)
     stream = subscribe(inbox)
     for _ in range(120):
         clock.now += 1
@@ -169,7 +169,7 @@ def test_overdue_timer_notifies_the_stream(
     inbox: AgentInbox,
     clock: Clock,
 ) -> None:
-    sweeper = make_job("sweeper", database, streams=streams)
+    sweeper = make_job("sweep", database, streams=streams)
     inbox.publish()
     inbox.take_one(lease_seconds=30)
     stream = subscribe(inbox)

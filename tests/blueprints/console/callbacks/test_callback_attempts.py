@@ -110,7 +110,7 @@ def test_excerpt_is_not_stored_if_the_event_is_erased_during_the_request(
 def test_excerpt_is_pruned_after_three_days(setup: CallbackSetup) -> None:
     fail_delivery(setup)
     setup.world.pass_time(3 * 86_400 + 1)
-    assert make_job("pruner", setup.world.state.database).run_once()["callback_response"] == 1
+    assert make_job("cleanup", setup.world.state.database).run_once()["callback_response"] == 1
 
 
 def test_excerpt_is_bounded_and_hides_internal_addresses() -> None:

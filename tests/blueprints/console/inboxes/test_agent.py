@@ -9,7 +9,7 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import insert
 
 from restante.audit.chain import record_entry
-from restante.audit.entries import IN_PROCESS, Action, AuditEntry, AuditOutcome
+from restante.audit.entries import IN_PROCESS, Action, AuditOutcome, NewAuditEntry
 from restante.ids import Prefix, decode_id, new_id
 from restante.models.notifications import Node, OpenStream
 from restante.permissions.roles import Role
@@ -223,7 +223,7 @@ def test_history_tab_shows_action_and_actor(world: World, admin: Browser, alice:
 def test_history_shows_refused_outcome_on_small_screens(
     world: World, admin: Browser, alice: Caller
 ) -> None:
-    refused = AuditEntry(
+    refused = NewAuditEntry(
         world.tenants["acme"], IN_PROCESS, Action.AGENT_PAUSE, alice.id, AuditOutcome.REFUSED
     )
     world.state.database.run(lambda s: record_entry(s, refused))

@@ -116,5 +116,5 @@ def test_kept_payload_is_shown_only_to_members_until_it_expires(
     assert (
         MARKER not in member.post(f"/events/{event_id}/payload", form, follow_redirects=True).text
     )
-    make_job("pruner", world.state.database).run_once()
+    make_job("cleanup", world.state.database).run_once()
     assert not find_marker(world.state.database, MARKER)

@@ -160,7 +160,7 @@ def test_saved_form_resumes_after_an_idle_hour(
 ) -> None:
     browser.get("/members/invite")
     world.pass_time(3600)
-    make_job("pruner", world.state.database).run_once()
+    make_job("cleanup", world.state.database).run_once()
     location = browser.send("/members/invite", email="new@example.com").headers["Location"]
     present(browser, key, location)
     browser.follow()

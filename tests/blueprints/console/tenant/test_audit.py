@@ -14,10 +14,17 @@ from sqlalchemy import update
 from blueprints.console.common.csv_format import escape_csv_cell
 from blueprints.console.tenant import audit
 from blueprints.console.tenant.audit import EXPORT_COLUMNS
-from restante import models
 from restante.accounts.names import display_names
 from restante.audit.chain import record_entry
-from restante.audit.entries import Action, Actor, ActorKind, AuditContext, AuditEntry, AuditOutcome
+from restante.audit.entries import (
+    Action,
+    Actor,
+    ActorKind,
+    AuditContext,
+    AuditOutcome,
+    NewAuditEntry,
+)
+from restante.models.audit import AuditEntry
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to, registered
@@ -30,7 +37,7 @@ def add_entries(
     world: World, *reasons: str, tenant: str = "acme", by: AuditContext = CONTEXT
 ) -> None:
     entries = [
-        AuditEntry(world.tenants[tenant], by, Action.AGENT_PAUSE, "agt_1", reason=reason)
+        NewAuditEntry(world.tenants[tenant], by, Action.AGENT_PAUSE, "agt_1", reason=reason)
         for reason in reasons
     ]
     world.state.database.run(lambda s: [record_entry(s, entry) for entry in entries])
@@ -52,7 +59,7 @@ def test_entries_are_filtered_by_action_actor_and_time(world: World) -> None:
     world.pass_time(3 * 86_400)
     browser = signed_in(world, email="boss@example.com")
     add_entries(world, "late")
-    refused = AuditEntry(
+    refused = NewAuditEntry(
         world.tenants["acme"], CONTEXT, Action.KEYS_ROTATE, None, AuditOutcome.REFUSED, "no"
     )
     world.state.database.run(lambda s: record_entry(s, refused))
@@ -108,9 +115,7 @@ def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
     assert browser.page.one("a", rel="next").attributes["href"] == link
     world.state.database.run(
         lambda s: s.execute(
-            update(models.audit.AuditEntry)
-            .where(models.audit.AuditEntry.reason == "because")
-            .values(reason="another")
+            update(AuditEntry).where(AuditEntry.reason == "because").values(reason="another")
         )
     )
     browser.get(link)
@@ -138,11 +143,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     assert not browser.page.all("div", id="poll")
     assert len(audit_entries(world)) == before
     world.state.database.run(
-        lambda s: s.execute(
-            update(models.audit.AuditEntry)
-            .where(models.audit.AuditEntry.reason == "h")
-            .values(reason="H")
-        )
+        lambda s: s.execute(update(AuditEntry).where(AuditEntry.reason == "h").values(reason="H"))
     )
     browser.get("/audit/verification")
     while onward := browser.page.all("meta", **{"http-equiv": "refresh"}):

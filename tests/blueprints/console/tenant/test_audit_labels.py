@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 import pytest
 
 from blueprints.console.tenant.audit import describe_entry
-from restante.audit.listing import StoredEntry
+from restante.models.audit import AuditEntry
 
 
 @pytest.mark.parametrize(
@@ -28,6 +26,5 @@ from restante.audit.listing import StoredEntry
 def test_entry_description_is_readable_and_omits_target_name(
     action: str, reason: str | None, words: str | None
 ) -> None:
-    at = datetime(2031, 5, 1)
-    entry = StoredEntry("aud_1", at, "operator", None, action, "opr_1", "done", reason, None, None)
+    entry = AuditEntry(action=action, target="opr_1", reason=reason)
     assert describe_entry(entry, {"opr_1": "a@example.com"}) == words

@@ -76,7 +76,7 @@ def test_replay_under_another_github_type_publishes_nothing(
 
 
 def test_key_lasts_as_long_as_an_idempotency_key(world: World) -> None:
-    sender, cleanup = create_sender(world), make_job("pruner", world.state.database)
+    sender, cleanup = create_sender(world), make_job("cleanup", world.state.database)
     assert sender.deliver(BODY) == "accepted"
     for days, outcome in ((59, "duplicate"), (2, "accepted")):
         world.pass_time(days * 86_400)
@@ -120,7 +120,7 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
         assert (page.status_code, "hooks" in page.text) == (200, True), path
     redrive = {"event_ids": [event_id], "reason": "fixed"}
     assert admin_service.post("admin/quarantine/redrive", redrive).status_code == 202
-    make_job("triage", world.state.database).run_once()
+    make_job("bulk_jobs", world.state.database).run_once()
     assert f"webhook source {sender.source_id} (signed request)" in json.dumps(
         call_tool(alice, "claim")
     )

@@ -11,7 +11,7 @@ from tests.races.verbs import asking
 from tests.support.jobs import make_job
 from tests.support.statements import collect_statements
 
-JOBS = ("timers", "retention", "pruner")
+JOBS = ("timers", "retention", "cleanup")
 EVENT_WRITE = re.compile(r"(UPDATE|INTO|DELETE FROM) restante_(agent_inbox|event_|\w+_entry)")
 
 

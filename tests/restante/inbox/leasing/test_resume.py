@@ -281,7 +281,7 @@ def test_resumption_withdraws_a_report_that_was_already_sent(inbox: AgentInbox) 
 @pytest.mark.parametrize("proof", ["day", "restart", "discard"])
 def test_quarantine_that_lasts_is_reported_once(inbox: AgentInbox, proof: str) -> None:
     sender = publish_with_reports(inbox)
-    event, cleanup = claim_and_sleep(inbox, consumer="laptop"), make_job("pruner", inbox.database)
+    event, cleanup = claim_and_sleep(inbox, consumer="laptop"), make_job("cleanup", inbox.database)
     cleanup.run_once()
     inbox.run(lambda s: release_consumer(s, inbox.agent, "another"))
     assert take_reports(sender) == []

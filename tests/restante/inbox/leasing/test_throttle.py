@@ -8,7 +8,7 @@ from restante.coordination.state import read_state
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.stats import load_stats
 from restante.inbox.summary import MAX_POLL_MS, load_initial_state
-from restante.notifications.notify import Notification
+from restante.notifications.notify import InboxSignal
 from restante.notifications.tailer import sweep_inboxes
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player
@@ -106,13 +106,13 @@ def test_in_flight_limit_is_reported_while_an_allowance_is_left(inbox: AgentInbo
 
 def test_end_of_the_hour_notifies_once(inbox: AgentInbox) -> None:
     inbox.take(lease_seconds=43_200)
-    notifications: list[Notification] = []
+    notifications: list[InboxSignal] = []
     inbox.database.context.on_notify = notifications.extend
     job = make_job("throttles", inbox.database)
     assert job.run_once()["agents"] == 0
     pass_time(inbox.database, 3601)
     assert [job.run_once()["agents"] for _ in range(2)] == [1, 0]
-    assert notifications == [Notification(inbox.id, inbox.tenant.projects["p"].id, 10)]
+    assert notifications == [InboxSignal(inbox.id, inbox.tenant.projects["p"].id, 10)]
 
 
 @pytest.mark.servers_only

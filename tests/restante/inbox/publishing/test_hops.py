@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.coordination.turn import Turn, take_turn
+from restante.coordination.turn import Turn, acquire_permit
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
-from restante.notifications.notify import NO_PROJECT, Notification
+from restante.notifications.notify import NO_PROJECT, InboxSignal
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.inbox.test_statement_counts import record_statements
@@ -120,7 +120,7 @@ def test_turn_counts_from_the_highest_parent(
     )
     causes = [None, low.told["event_id"], higher]
     turn = Turn(**parts, publish=[inbox.publication(causation_id=cause) for cause in causes])
-    result = sender.run(lambda session: take_turn(session, sender.agent, turn))
+    result = sender.run(lambda session: acquire_permit(session, sender.agent, turn))
     assert [get_hops(inbox, event) for event in result.publish] == [2, 2, 3]
 
 
@@ -130,7 +130,7 @@ def test_event_beyond_the_limit_starts_in_quarantine_and_wakes_nobody(
     cause = reach(sender, MAX_HOPS)
     assert cause.state is State.CLAIMABLE
     before = sender.inbox_row().head
-    notifications: list[Notification] = []
+    notifications: list[InboxSignal] = []
     inbox.database.context.on_notify = notifications.extend
     event = inbox.publish(
         producer=sender.agent,
@@ -140,7 +140,7 @@ def test_event_beyond_the_limit_starts_in_quarantine_and_wakes_nobody(
         expires_in_seconds=60,
     )
     assert (event.state, event.sequence_number) == (State.QUARANTINED, 1)
-    assert notifications == [Notification(inbox.id, NO_PROJECT, 1)]
+    assert notifications == [InboxSignal(inbox.id, NO_PROJECT, 1)]
     assert sender.inbox_row().head == before
     detail = inbox.read(event.event_id)
     assert (detail["hops"], detail["last_error"]["quarantine_reason"]) == (4, "loop")

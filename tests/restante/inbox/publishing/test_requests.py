@@ -10,7 +10,7 @@ from sqlalchemy import update
 from restante import models
 from restante.errors import IdempotencyKeyReused, InboxFull, RecipientRefused
 from restante.ids import Prefix, decode_id
-from restante.inbox.publishing.requests import publish_requests
+from restante.inbox.publishing.publish import publish_requests
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
 from testkit.factories import AgentInbox, Tenant, make_tenant

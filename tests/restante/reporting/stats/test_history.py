@@ -46,7 +46,7 @@ def inbox(database: TestDatabase) -> AgentInbox:
 
 def sample(inbox: AgentInbox, after_seconds: float = 60) -> None:
     pass_time(inbox.database, after_seconds)
-    make_job("sampler", inbox.database).run_once()
+    make_job("sample", inbox.database).run_once()
 
 
 def publish(inbox: AgentInbox, count: int, project: str = "p") -> None:
@@ -131,7 +131,7 @@ def test_counts_and_depths_match_the_events(inbox: AgentInbox, database: TestDat
 def test_running_sampler_notices_every_kind_of_change(
     inbox: AgentInbox, database: TestDatabase
 ) -> None:
-    sampler, flush = make_job("sampler", database), start_worker(database)
+    sampler, flush = make_job("sample", database), start_worker(database)
 
     def sample_again(after_seconds: float = 15) -> tuple[int, ...]:
         """Return the pending, scheduled, claimed and quarantined events."""
@@ -173,7 +173,7 @@ def test_snapshot_adds_later_changes_and_leaves_out_other_tenants(inbox: AgentIn
     )
     publish(inbox, 1)
     publish(foreign, 1)
-    write_sample(make_job("sampler", inbox.database), snapshot)
+    write_sample(make_job("sample", inbox.database), snapshot)
     publish(later, 2)
     found = inbox.run(lambda session: snapshot.measure_tenant(session, inbox.tenant.id))
     assert {d.recipient_id: d.total.pending for d in found} == {inbox.id: 1, later.id: 2}
@@ -242,7 +242,7 @@ def test_arrivals_beyond_one_batch_are_all_counted(
 def test_late_arrivals_are_not_written_to_expired_slots(inbox: AgentInbox) -> None:
     publish(inbox, 1)
     pass_time(inbox.database, days=2)
-    record_arrivals(make_job("sampler", inbox.database))
+    record_arrivals(make_job("sample", inbox.database))
     spans = select(InboxHistory.span_seconds)
     assert inbox.run(lambda s: s.scalars(spans).all()) == [TWO_HOURS]
 
@@ -281,6 +281,6 @@ def test_each_resolution_is_pruned_after_its_retention(inbox: AgentInbox) -> Non
         (timedelta(days=31), 0),
     ):
         pass_time(inbox.database, age.total_seconds())
-        make_job("pruner", inbox.database).run_once()
+        make_job("cleanup", inbox.database).run_once()
         counts = [count_rows(inbox, span) for span in (MINUTE, QUARTER_HOUR, TWO_HOURS)]
         assert counts == [(0, 0)] * (3 - remaining) + [(1, 2)] * remaining

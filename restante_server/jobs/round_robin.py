@@ -1,4 +1,4 @@
-"""Let tenants take turns in a background job, so that one tenant's backlog delays no other tenant."""
+"""Serve tenants round-robin in a background job, so that one tenant's backlog delays no other tenant."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
-TURN_SECONDS = 0.25
+TIME_SLICE_SECONDS = 0.25
 """The time after which a pass leaves the rest of a tenant's items for the next pass."""
 MAX_BACKLOGS = 3
 """The number of tenants with a backlog that one pass looks past."""
 
 
-class Turns(Generic[T]):
+class RoundRobin(Generic[T]):
     """The due items of one pass. Iterating yields one item of each tenant in turn.
 
     If the list of due items is full, it is read again without the tenant that has the most in it.
@@ -51,7 +51,7 @@ class Turns(Generic[T]):
             found = list_due(skipped)
             self._tenants.update(found)
         # Looking past a large backlog is slow, and must not take up most of the job's time.
-        self._seconds = max(TURN_SECONDS, 4 * (clock() - started_at))
+        self._seconds = max(TIME_SLICE_SECONDS, 4 * (clock() - started_at))
         self._timed, self._clock = timed, clock
         self.is_cut_short = False
 

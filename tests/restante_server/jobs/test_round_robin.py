@@ -8,7 +8,7 @@ import pytest
 
 from restante.lifecycle import State
 from restante_server.jobs import passes
-from restante_server.jobs.turns import TURN_SECONDS, Turns
+from restante_server.jobs.round_robin import TIME_SLICE_SECONDS, RoundRobin
 from testkit.factories import Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
@@ -21,17 +21,17 @@ def list_three(skipped: Sequence[bytes]) -> dict[str, bytes]:
 
 
 def test_tenant_behind_a_backlog_gets_its_turns() -> None:
-    turns = Turns(list_three, 3, timed=False)
+    turns = RoundRobin(list_three, 3, timed=False)
     assert list(turns) == ["a1", "b1", "a2", "b2", "a3"]
     assert not turns.is_cut_short
 
 
 def test_slow_tenant_is_left_for_the_next_pass() -> None:
     now, served = [0.0], []
-    turns = Turns(list_three, 3, timed=True, clock=lambda: now[0])
+    turns = RoundRobin(list_three, 3, timed=True, clock=lambda: now[0])
     for item in turns:
         served.append(item)
-        now[0] += TURN_SECONDS * item.startswith("a")
+        now[0] += TIME_SLICE_SECONDS * item.startswith("a")
     assert served == ["a1", "b1", "b2"]
     assert turns.is_cut_short
 
