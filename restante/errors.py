@@ -191,15 +191,15 @@ class RepublishRefused(RestanteError):
 
 
 class CallbackRefused(RestanteError):
-    """This URL is not allowed for a webhook. Use an HTTPS URL with a public host name."""
+    """This URL is not allowed for a callback. Use an HTTPS URL with a public host name."""
 
 
 class ChallengeFailed(RestanteError):
-    """The webhook endpoint failed its challenge. Fix the endpoint, then retry the challenge."""
+    """The callback endpoint failed its challenge. Fix the endpoint, then retry the challenge."""
 
 
 class CallbackConflict(RestanteError):
-    """The request conflicts with the webhook's status or with another webhook of the agent."""
+    """The request conflicts with the callback's status or with another callback of the agent."""
 
 
 class ScheduleExists(RestanteError):

@@ -14,8 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from flask import Flask, Request, current_app, has_request_context
-from flask.sessions import NullSession, SessionInterface
+from flask import Flask, current_app, has_request_context
 from flask_htmx import HTMX
 from flask_login import LoginManager, current_user
 from flask_migrate import Migrate
@@ -154,7 +153,7 @@ class AppState:
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
         webhook_keys: The keys that sign test deliveries.
-        source_refusals: Counts the webhook source deliveries that were refused.
+        source_refusals: Counts the source deliveries that were refused.
         tracer_provider: The OpenTelemetry provider, or None if tracing is off.
     """
 
@@ -191,6 +190,7 @@ class AppState:
 def install(app: Flask, settings: Settings) -> AppState:
     """Initialise the Flask extensions, then build the application's state and return it."""
     _install_database(app, settings)
+    app.secret_key = settings.secret_keys[0]  # Flask derives the key of its session cookie from it.
     _install_console_extensions(app)
     migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
     hub, metrics, counters = Hub(), Metrics(), CounterBuffer()
@@ -261,20 +261,10 @@ def _install_database(app: Flask, settings: Settings) -> None:
         configure_engine(db.engine, url)
 
 
-class _NoCookieSession(SessionInterface):
-    """Gives all requests the same empty, read-only Flask session."""
-
-    _session = NullSession()
-
-    def open_session(self, app: Flask, request: Request) -> NullSession:
-        return self._session
-
-
 def _install_console_extensions(app: Flask) -> None:
     # Console sessions are database rows. Without a cookie name, Flask-Login ignores a
     # `remember_token` cookie that another application on the same host may have set.
     app.config.update(REMEMBER_COOKIE_NAME=None, SESSION_PROTECTION=None)
-    app.session_interface = _NoCookieSession()
     # `init_app` would also add a hook for that cookie to every response, including the API's.
     app.login_manager = login_manager  # type: ignore[attr-defined]  # Flask-Login looks for it here.
     app.jinja_env.globals["current_user"] = current_user

@@ -97,7 +97,7 @@ COUNTERS = {
         "callback_attempts_total", "Webhook delivery attempts, by outcome.", "outcome"
     ),
     EngineMetric.SOURCE_DELIVERY: _counter(
-        "source_deliveries_total", "Webhook source deliveries, by outcome.", "outcome"
+        "source_deliveries_total", "Source deliveries, by outcome.", "outcome"
     ),
 }
 for _metric, _values in {

@@ -49,7 +49,7 @@ STRANGER_KINDS = (
 
 
 class NoisyTenant:
-    """A tenant with 1,000 agents, a webhook source, and an inbox that fills the largest page."""
+    """A tenant with 1,000 agents, a source, and an inbox that fills the largest page."""
 
     def __init__(self, app: RestanteServer) -> None:
         self._port = app.port

@@ -201,7 +201,7 @@ class UpdateAgentRequest(RequestModel):
         default=None,
         description="The email addresses of the tenant's members who answer this inbox in the "
         "console. They see its payloads without redaction. While the list is not empty, tokens "
-        "and webhooks cannot claim, settle or commit in the inbox. The list replaces the current "
+        "and callbacks cannot claim, settle or commit in the inbox. The list replaces the current "
         "one. Case and duplicates are ignored.",
     )
     max_in_flight: Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), JSON_INT] | None = Field(
@@ -219,7 +219,7 @@ class UpdateAgentRequest(RequestModel):
         Field(
             default=None,
             description="The number of events that the agent can claim in an hour, including retries "
-            "and webhook deliveries. The hour starts with the first claim. Beyond the limit, claims "
+            "and callback deliveries. The hour starts with the first claim. Beyond the limit, claims "
             "return no events, with the reason `throttled`. Null removes the limit.",
         )
     )

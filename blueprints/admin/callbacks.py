@@ -1,4 +1,4 @@
-"""Endpoints to review a tenant's callbacks (webhooks), and to approve, reject, suspend or resume them.
+"""Endpoints to review a tenant's callbacks, and to approve, reject, suspend or resume them.
 
 The approve and resume views take no session. They may use the network, which must not happen inside
 a transaction.
@@ -15,15 +15,15 @@ from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
+    CallbackAttemptList,
     ListedStatus,
-    TenantWebhook,
-    WebhookAttemptList,
+    TenantCallback,
     attempts_endpoint,
 )
 from blueprints.api_common.endpoint import Endpoint, Router
 from blueprints.api_common.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel
-from restante.callbacks import callbacks as webhook_callbacks
+from restante.callbacks import callbacks
 from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.callbacks.attempts import list_attempts
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
@@ -31,11 +31,11 @@ from restante.models.callbacks import CallbackStatus
 from restante.permissions.roles import Permission
 from restante_server.extensions import app_state
 
-router = Router(admin, tag="Webhook administration")
+router = Router(admin, tag="Callback administration")
 
 
-class WebhookDecisionRequest(RequestModel):
-    """The reason for changing a webhook's status."""
+class CallbackDecisionRequest(RequestModel):
+    """The reason for changing a callback's status."""
 
     reason: Annotated[ReasonText, Field(min_length=1, max_length=MAX_REASON_LENGTH)] = Field(
         description="The reason. It is recorded in the audit log, and the agent can read it."
@@ -46,59 +46,59 @@ class CallbacksQuery(ListQuery):
     """The query parameters that select a page of callbacks."""
 
     status: ListedStatus | None = Field(
-        default=None, description="Filter by status. Deleted webhooks are never listed."
+        default=None, description="Filter by status. Deleted callbacks are never listed."
     )
 
 
-class TenantWebhookList(ResponseModel):
-    """A page of webhooks, oldest first."""
+class TenantCallbackList(ResponseModel):
+    """A page of callbacks, oldest first."""
 
-    callbacks: PageItems[TenantWebhook]
+    callbacks: PageItems[TenantCallback]
     next_page_token: NextPageToken
 
 
 @router.get(
     "/callbacks",
     access=any_permission(Permission.CALLBACKS_READ),
-    summary="List the tenant's webhooks",
-    description="Returns the webhooks of all agents, with their challenge results. The results "
+    summary="List the tenant's callbacks",
+    description="Returns the callbacks of all agents, with their challenge results. The results "
     "include the class of IP address, but never the address itself.",
     response_examples={"basic": {"callbacks": [ADMIN_CALLBACK_EXAMPLE], "next_page_token": None}},
 )
-def list_tenant_webhooks(
+def list_tenant_callbacks(
     session: Session, call: ApiRequest, query: CallbacksQuery
-) -> TenantWebhookList:
+) -> TenantCallbackList:
     """Return a page of the callbacks of all agents in the tenant."""
     status = None if query.status is None else CallbackStatus(query.status)
-    page = webhook_callbacks.list_for_review(
+    page = callbacks.list_for_review(
         session, call.admin, limit=query.limit, token=query.page_token, status=status
     )
-    return TenantWebhookList.of(page)
+    return TenantCallbackList.of(page)
 
 
 @router.get(
     "/callbacks/<callback_id>",
     access=any_permission(Permission.CALLBACKS_READ),
-    summary="Get any agent's webhook",
-    description="Returns a webhook with its delivery status and challenge result.",
+    summary="Get any agent's callback",
+    description="Returns a callback with its delivery status and challenge result.",
     response_examples={"basic": ADMIN_CALLBACK_EXAMPLE},
 )
-def get_tenant_webhook(session: Session, call: ApiRequest, callback_id: str) -> TenantWebhook:
+def get_tenant_callback(session: Session, call: ApiRequest, callback_id: str) -> TenantCallback:
     """Return one callback with the result of its challenge."""
-    return TenantWebhook.of(webhook_callbacks.read_callback(session, call.admin, callback_id))
+    return TenantCallback.of(callbacks.read_callback(session, call.admin, callback_id))
 
 
 @attempts_endpoint(
-    router, any_permission(Permission.CALLBACKS_READ), "List delivery attempts of any webhook"
+    router, any_permission(Permission.CALLBACKS_READ), "List delivery attempts of any callback"
 )
-def list_tenant_webhook_attempts(
+def list_tenant_callback_attempts(
     session: Session, call: ApiRequest, callback_id: str, query: ListQuery
-) -> WebhookAttemptList:
+) -> CallbackAttemptList:
     """Return a page of a callback's delivery attempts."""
     page = list_attempts(
         session, call.admin, callback_id, limit=query.limit, token=query.page_token
     )
-    return WebhookAttemptList.of(page)
+    return CallbackAttemptList.of(page)
 
 
 def _decision_endpoint(
@@ -121,68 +121,68 @@ def _decision_endpoint(
 
 @_decision_endpoint(
     "/callbacks/<callback_id>/approve",
-    "Approve a webhook",
-    "Activates a webhook that has passed its challenge. The server first checks the URL and all "
-    "of its IP addresses again. An agent can have only one active `deliver` webhook per project.",
+    "Approve a callback",
+    "Activates a callback that has passed its challenge. The server first checks the URL and all "
+    "of its IP addresses again. An agent can have only one active `deliver` callback per project.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
 )
-def approve_webhook(
-    call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
-) -> TenantWebhook:
+def approve_callback(
+    call: ApiRequest, callback_id: str, body: CallbackDecisionRequest
+) -> TenantCallback:
     """Activate a callback that has passed its challenge."""
-    step = webhook_callbacks.CallbackTransition.APPROVE
+    step = callbacks.CallbackTransition.APPROVE
     callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
-    return TenantWebhook.of(callback)
+    return TenantCallback.of(callback)
 
 
 @_decision_endpoint(
     "/callbacks/<callback_id>/resume",
-    "Resume a webhook",
-    "Reactivates a suspended webhook, starting with one delivery at a time. The server first "
-    "sends a new challenge, unless the webhook passed one in the last hour. That challenge "
+    "Resume a callback",
+    "Reactivates a suspended callback, starting with one delivery at a time. The server first "
+    "sends a new challenge, unless the callback passed one in the last hour. That challenge "
     "counts toward the limit of 10 per host per hour.",
     CallbackRefused,
     ChallengeFailed,
     status="active",
 )
-def resume_webhook(
-    call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
-) -> TenantWebhook:
+def resume_callback(
+    call: ApiRequest, callback_id: str, body: CallbackDecisionRequest
+) -> TenantCallback:
     """Reactivate a suspended callback."""
-    step = webhook_callbacks.CallbackTransition.RESUME
+    step = callbacks.CallbackTransition.RESUME
     callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
-    return TenantWebhook.of(callback)
+    return TenantCallback.of(callback)
 
 
 @_decision_endpoint(
     "/callbacks/<callback_id>/reject",
-    "Reject a webhook",
-    "Rejects a webhook, so that it receives no deliveries. The agent can delete the webhook, or "
+    "Reject a callback",
+    "Rejects a callback, so that it receives no deliveries. The agent can delete the callback, or "
     "update it to request approval again.",
     status="rejected",
 )
-def reject_webhook(
-    session: Session, call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
-) -> TenantWebhook:
+def reject_callback(
+    session: Session, call: ApiRequest, callback_id: str, body: CallbackDecisionRequest
+) -> TenantCallback:
     """Reject a callback, so that it receives nothing."""
-    step = webhook_callbacks.CallbackTransition.REJECT
+    step = callbacks.CallbackTransition.REJECT
     callback = apply_decision(session, call.admin, callback_id, step, reason=body.reason)
-    return TenantWebhook.of(callback)
+    return TenantCallback.of(callback)
 
 
 @_decision_endpoint(
     "/callbacks/<callback_id>/suspend",
-    "Suspend a webhook",
-    "Stops new deliveries until the webhook is resumed. Events stay in the inbox, where the "
+    "Suspend a callback",
+    "Stops new deliveries until the callback is resumed. Events stay in the inbox, where the "
     "agent can claim them.",
     status="suspended",
 )
-def suspend_webhook(
-    session: Session, call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
-) -> TenantWebhook:
+def suspend_callback(
+    session: Session, call: ApiRequest, callback_id: str, body: CallbackDecisionRequest
+) -> TenantCallback:
     """Stop deliveries to a callback until it is resumed."""
-    step = webhook_callbacks.CallbackTransition.SUSPEND
+    step = callbacks.CallbackTransition.SUSPEND
     callback = apply_decision(session, call.admin, callback_id, step, reason=body.reason)
-    return TenantWebhook.of(callback)
+    return TenantCallback.of(callback)

@@ -78,7 +78,7 @@ class CancelFilter(RequestModel):
     recipient: AgentAddress | None = Field(None, description="The name or ID of an agent.")
     producer: AgentAddress | None = Field(
         None,
-        description="The name or ID of the agent, service or webhook source that published them.",
+        description="The name or ID of the agent, service or source that published them.",
     )
     project: Slug | None = Field(None, description="A project slug.")
     type: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(

@@ -1,4 +1,4 @@
-"""Endpoints for an agent to register, verify, update and remove its callbacks (webhooks).
+"""Endpoints for an agent to register, verify, update and remove its callbacks.
 
 The views that send a verification challenge take no session, because an outbound request must not
 run inside a transaction.
@@ -17,8 +17,8 @@ from blueprints.api_common.auth import describe_route, own_agent
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.callback_schemas import (
     CALLBACK_EXAMPLE,
-    Webhook,
-    WebhookAttemptList,
+    Callback,
+    CallbackAttemptList,
     attempts_endpoint,
 )
 from blueprints.api_common.endpoint import Router
@@ -28,18 +28,18 @@ from blueprints.api_common.parsing import idempotency_key
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.audit.entries import Action
 from restante.auth.denials import DeniedRequest
-from restante.callbacks import registration
+from restante.callbacks import callbacks, registration
 from restante.callbacks.attempts import list_own_attempts
-from restante.callbacks.callbacks import get_callback, list_agent_callbacks
 from restante.callbacks.challenger import RegistrationKey
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.ids import Prefix, parse_id
-from restante.models.callbacks import Callback, CallbackMode
+from restante.models.callbacks import Callback as CallbackModel
+from restante.models.callbacks import CallbackMode
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Webhooks")
+router = Router(agents, tag="Callbacks")
 
 
 ACCESS = own_agent(ScopeAction.CALLBACK)
@@ -49,14 +49,14 @@ MaxInFlight = Annotated[int, Field(ge=1, le=registration.MAX_IN_FLIGHT), JSON_IN
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
-class CheckWebhookUrlRequest(RequestModel):
-    """A webhook URL to check."""
+class CheckCallbackUrlRequest(RequestModel):
+    """A callback URL to check."""
 
     url: str = Field(description="The URL to check.")
 
 
-class CreateWebhookRequest(RequestModel):
-    """A webhook to create."""
+class CreateCallbackRequest(RequestModel):
+    """A callback to create."""
 
     url: str = Field(description="The HTTPS URL that the server posts to.")
     secret: str = Field(
@@ -79,48 +79,48 @@ class CreateWebhookRequest(RequestModel):
     )
 
 
-class CheckWebhookUrlResponse(ResponseModel):
+class CheckCallbackUrlResponse(ResponseModel):
     """The URL passed the checks that need no DNS lookup."""
 
     allowed: Literal[True]
 
 
-class WebhookList(ResponseModel):
-    """A page of webhooks, oldest first."""
+class CallbackList(ResponseModel):
+    """A page of callbacks, oldest first."""
 
-    callbacks: PageItems[Webhook]
+    callbacks: PageItems[Callback]
     next_page_token: NextPageToken
 
 
 @router.post(
     "/callbacks/check",
     access=ACCESS,
-    summary="Check a webhook URL",
-    description="Checks whether a URL is allowed for a webhook. The server does not resolve the "
+    summary="Check a callback URL",
+    description="Checks whether a URL is allowed for a callback. The server does not resolve the "
     "host name or send a request.",
     examples={"basic": {"url": "https://hooks.example.com/restante"}},
     response_examples={"allowed": {"allowed": True}},
     problems=(CallbackRefused,),
 )
-def check_webhook_url(
-    session: Session, call: ApiRequest, body: CheckWebhookUrlRequest
-) -> CheckWebhookUrlResponse:
+def check_callback_url(
+    session: Session, call: ApiRequest, body: CheckCallbackUrlRequest
+) -> CheckCallbackUrlResponse:
     """Check a callback URL without resolving or calling it."""
     registration.check_callback_url(body.url, app_state().challenger.policy)
-    return CheckWebhookUrlResponse(allowed=True)
+    return CheckCallbackUrlResponse(allowed=True)
 
 
 @router.post(
     "/callbacks",
     access=ACCESS,
-    summary="Create a webhook",
+    summary="Create a callback",
     description="Registers a URL to receive the agent's events or notifications. The server "
     "immediately verifies the URL by posting a challenge: "
     "`{type: callback_challenge, callback_id, challenge, expires_at}`. The receiver must respond "
     "within 5 seconds with status 200 and `{challenge_response}`. That value is "
     "HMAC-SHA256(secret, challenge) in lowercase hex.\n\n"
-    "If the challenge passes, the webhook waits for an administrator's approval. If it fails, "
-    "the server saves the webhook and returns 422 `challenge-failed`, and you can retry the "
+    "If the challenge passes, the callback waits for an administrator's approval. If it fails, "
+    "the server saves the callback and returns 422 `challenge-failed`, and you can retry the "
     "challenge. The server sends at most 10 challenges per hour to one host.",
     examples={
         "basic": {
@@ -141,7 +141,7 @@ def check_webhook_url(
     problems=CHALLENGE_PROBLEMS,
     idempotent=True,
 )
-def create_webhook(call: ApiRequest, body: CreateWebhookRequest) -> Webhook:
+def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
     """Register a callback and send its verification challenge."""
     challenger = app_state().challenger
     projects = _authorize_projects(call, body.projects)
@@ -156,44 +156,46 @@ def create_webhook(call: ApiRequest, body: CreateWebhookRequest) -> Webhook:
     callback, call.replayed = challenger.register(
         call.principal, config, secret=body.secret, audit=call.audit, key=key
     )
-    return Webhook.of(callback)
+    return Callback.of(callback)
 
 
 @router.get(
     "/callbacks",
     access=ACCESS,
-    summary="List webhooks",
-    description="Returns the agent's webhooks, except deleted ones.",
+    summary="List callbacks",
+    description="Returns the agent's callbacks, except deleted ones.",
     response_examples={"basic": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
 )
-def list_webhooks(session: Session, call: ApiRequest, query: ListQuery) -> WebhookList:
+def list_callbacks(session: Session, call: ApiRequest, query: ListQuery) -> CallbackList:
     """Return a page of the caller's callbacks."""
-    page = list_agent_callbacks(session, call.principal, limit=query.limit, token=query.page_token)
-    return WebhookList.of(page)
+    page = callbacks.list_agent_callbacks(
+        session, call.principal, limit=query.limit, token=query.page_token
+    )
+    return CallbackList.of(page)
 
 
 @router.get(
     "/callbacks/<callback_id>",
     access=ACCESS,
-    summary="Get a webhook",
-    description="Returns a webhook's settings and delivery status.",
+    summary="Get a callback",
+    description="Returns a callback's settings and delivery status.",
     response_examples={"basic": CALLBACK_EXAMPLE},
 )
-def get_webhook(session: Session, call: ApiRequest, callback_id: str) -> Webhook:
+def get_callback(session: Session, call: ApiRequest, callback_id: str) -> Callback:
     """Return one of the caller's callbacks."""
     agent = call.principal
-    callback = get_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
-    return Webhook.of(callback)
+    callback = callbacks.get_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    return Callback.of(callback)
 
 
 @attempts_endpoint(router, ACCESS, "List delivery attempts")
-def list_webhook_attempts(
+def list_callback_attempts(
     session: Session, call: ApiRequest, callback_id: str, query: ListQuery
-) -> WebhookAttemptList:
+) -> CallbackAttemptList:
     """Return a page of a callback's delivery attempts."""
     agent = call.principal
     page = list_own_attempts(session, agent, callback_id, limit=query.limit, token=query.page_token)
-    return WebhookAttemptList.of(page)
+    return CallbackAttemptList.of(page)
 
 
 def _authorize_projects(call: ApiRequest, slugs: list[str] | None) -> tuple[str, ...] | None:
@@ -222,8 +224,8 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
         raise
 
 
-class UpdateWebhookRequest(RequestModel):
-    """Changes to a webhook. Omitted fields are unchanged."""
+class UpdateCallbackRequest(RequestModel):
+    """Changes to a callback. Omitted fields are unchanged."""
 
     url: str | None = Field(default=None, description="The HTTPS URL that the server posts to.")
     mode: Literal["notify", "deliver"] | None = Field(
@@ -239,8 +241,8 @@ class UpdateWebhookRequest(RequestModel):
     )
 
 
-class RotateWebhookSecretRequest(RequestModel):
-    """The webhook's new secret."""
+class RotateCallbackSecretRequest(RequestModel):
+    """The callback's new secret."""
 
     secret: str = Field(
         description="The new secret. It must have at least 32 bytes. A secret that starts with "
@@ -248,15 +250,15 @@ class RotateWebhookSecretRequest(RequestModel):
     )
 
 
-class RotateWebhookSecretResponse(ResponseModel):
+class RotateCallbackSecretResponse(ResponseModel):
     """The time at which the new secret took effect."""
 
     callback_id: str
     changed_at: UtcTimestamp
 
 
-class DeleteWebhookResponse(ResponseModel):
-    """The deleted webhook."""
+class DeleteCallbackResponse(ResponseModel):
+    """The deleted callback."""
 
     callback_id: str
     status: Literal["removed"]
@@ -265,25 +267,25 @@ class DeleteWebhookResponse(ResponseModel):
 @router.post(
     "/callbacks/<callback_id>/challenge",
     access=ACCESS,
-    summary="Retry a webhook's challenge",
+    summary="Retry a callback's challenge",
     description="Sends a new challenge, which the receiver must sign with the newest secret. If "
-    "it passes, a webhook in the `challenge_failed` status moves to `pending_approval`. An "
-    "active or suspended webhook keeps its status.",
+    "it passes, a callback in the `challenge_failed` status moves to `pending_approval`. An "
+    "active or suspended callback keeps its status.",
     response_examples={"challenged": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
 )
-def challenge_webhook(call: ApiRequest, callback_id: str) -> Webhook:
+def challenge_callback(call: ApiRequest, callback_id: str) -> Callback:
     """Send a new verification challenge to a callback."""
     raw_id = parse_id(Prefix.CALLBACK, callback_id)
-    return Webhook.of(app_state().challenger.rechallenge(call.principal, raw_id, audit=call.audit))
+    return Callback.of(app_state().challenger.rechallenge(call.principal, raw_id, audit=call.audit))
 
 
 @router.patch(
     "/callbacks/<callback_id>",
     access=ACCESS,
-    summary="Update a webhook",
-    description="Updates a webhook. Changing `url`, `mode` or `projects` sends a new challenge "
-    "and stops deliveries until an administrator approves the webhook again. If the challenge "
+    summary="Update a callback",
+    description="Updates a callback. Changing `url`, `mode` or `projects` sends a new challenge "
+    "and stops deliveries until an administrator approves the callback again. If the challenge "
     "fails, the changes are saved and the status becomes `challenge_failed`. Changing only "
     "`max_in_flight` needs no approval.",
     examples={
@@ -293,7 +295,7 @@ def challenge_webhook(call: ApiRequest, callback_id: str) -> Webhook:
     response_examples={"updated": CALLBACK_EXAMPLE},
     problems=CHALLENGE_PROBLEMS,
 )
-def update_webhook(call: ApiRequest, callback_id: str, body: UpdateWebhookRequest) -> Webhook:
+def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequest) -> Callback:
     """Update a callback. A new URL, mode or project list needs a new challenge and approval."""
     if not body.model_fields_set:
         raise ValidationFailed.at(
@@ -308,7 +310,7 @@ def update_webhook(call: ApiRequest, callback_id: str, body: UpdateWebhookReques
     target = None if body.url is None else _check_url_and_audit(call, body.url)
     policy = app_state().challenger.policy
 
-    def apply_changes(current: Callback) -> registration.CallbackConfig:
+    def apply_changes(current: CallbackModel) -> registration.CallbackConfig:
         return registration.CallbackConfig(
             target or registration.check_callback_url(current.url, policy),
             current.mode if body.mode is None else CallbackMode(body.mode),
@@ -319,13 +321,13 @@ def update_webhook(call: ApiRequest, callback_id: str, body: UpdateWebhookReques
     callback = app_state().challenger.change(
         call.principal, callback_id, apply_changes, audit=call.audit
     )
-    return Webhook.of(callback)
+    return Callback.of(callback)
 
 
 @router.post(
     "/callbacks/<callback_id>/secret",
     access=ACCESS,
-    summary="Rotate a webhook's secret",
+    summary="Rotate a callback's secret",
     description="Replaces the secret. For the next 24 hours, deliveries are signed with both the "
     "old and the new secret. Challenges use only the new secret. This endpoint does not accept "
     "an `Idempotency-Key`, because the request contains a secret.",
@@ -334,9 +336,9 @@ def update_webhook(call: ApiRequest, callback_id: str, body: UpdateWebhookReques
         "updated": {"callback_id": schemas.CALLBACK_ID, "changed_at": schemas.LATER}
     },
 )
-def rotate_webhook_secret(
-    session: Session, call: ApiRequest, callback_id: str, body: RotateWebhookSecretRequest
-) -> RotateWebhookSecretResponse:
+def rotate_callback_secret(
+    session: Session, call: ApiRequest, callback_id: str, body: RotateCallbackSecretRequest
+) -> RotateCallbackSecretResponse:
     """Rotate a callback's secret."""
     reject_idempotency_key(call)
     changed_at = registration.change_secret(
@@ -347,20 +349,20 @@ def rotate_webhook_secret(
         secret=body.secret,
         audit=call.audit,
     )
-    return RotateWebhookSecretResponse(callback_id=callback_id, changed_at=changed_at)
+    return RotateCallbackSecretResponse(callback_id=callback_id, changed_at=changed_at)
 
 
 @router.delete(
     "/callbacks/<callback_id>",
     access=ACCESS,
-    summary="Delete a webhook",
-    description="Permanently deletes a webhook and its secrets. Undelivered events stay in the "
+    summary="Delete a callback",
+    description="Permanently deletes a callback and its secrets. Undelivered events stay in the "
     "inbox, where the agent can claim them.",
     response_examples={"removed": {"callback_id": schemas.CALLBACK_ID, "status": "removed"}},
 )
-def delete_webhook(session: Session, call: ApiRequest, callback_id: str) -> DeleteWebhookResponse:
+def delete_callback(session: Session, call: ApiRequest, callback_id: str) -> DeleteCallbackResponse:
     """Remove a callback permanently."""
     registration.remove(
         session, call.principal, parse_id(Prefix.CALLBACK, callback_id), audit=call.audit
     )
-    return DeleteWebhookResponse(callback_id=callback_id, status="removed")
+    return DeleteCallbackResponse(callback_id=callback_id, status="removed")

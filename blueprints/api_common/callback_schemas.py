@@ -13,8 +13,8 @@ from blueprints.api_common.endpoint import Endpoint, Router
 ListedStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
-class Webhook(responses.ResponseModel):
-    """A webhook. Its secret is never returned."""
+class Callback(responses.ResponseModel):
+    """A callback. Its secret is never returned."""
 
     callback_id: responses.PublicId
     agent_id: responses.AgentId
@@ -23,11 +23,11 @@ class Webhook(responses.ResponseModel):
         description="`notify` sends notifications only. `deliver` sends the events."
     )
     projects: list[str] | None = Field(
-        description="The projects that the webhook covers. Null means all projects in which the "
+        description="The projects that the callback covers. Null means all projects in which the "
         "agent has the `callback` grant."
     )
     max_in_flight: int = Field(description="The maximum number of deliveries in progress at once.")
-    status: ListedStatus = Field(description="Only an `active` webhook receives deliveries.")
+    status: ListedStatus = Field(description="Only an `active` callback receives deliveries.")
     status_reason: str | None = Field(
         description="The reason that an administrator or the server gave for the status."
     )
@@ -36,7 +36,7 @@ class Webhook(responses.ResponseModel):
         "signature. Null if it passed or has not finished."
     )
     challenged_at: responses.UtcTimestamp | None = Field(
-        description="When the webhook last passed a challenge."
+        description="When the callback last passed a challenge."
     )
     approved_at: responses.UtcTimestamp | None
     failures: int = Field(description="The number of consecutive failed deliveries.")
@@ -70,8 +70,8 @@ class ChallengeDetails(responses.ResponseModel):
     latency_ms: int = Field(ge=0, description="The response time, in milliseconds.")
 
 
-class TenantWebhook(Webhook):
-    """A webhook, with its agent's name and the details of its last successful challenge."""
+class TenantCallback(Callback):
+    """A callback, with its agent's name and the details of its last successful challenge."""
 
     agent_name: str = Field(validation_alias=AliasPath("agent", "name"))
     seen: ChallengeDetails | None = Field(
@@ -112,7 +112,7 @@ ADMIN_CALLBACK_EXAMPLE: dict[str, Any] = {
 }
 
 
-class WebhookAttempt(responses.ResponseModel):
+class CallbackAttempt(responses.ResponseModel):
     """A delivery attempt."""
 
     at: responses.UtcTimestamp
@@ -123,7 +123,7 @@ class WebhookAttempt(responses.ResponseModel):
         description="`delivered`: the delivery succeeded. `accepted`: the receiver returned 202 "
         "and will settle the event itself. `gone`: it returned 410. `refused`: it returned 400, "
         "409, 413 or 422, which counts as a failed attempt of the event. `failed`: it returned "
-        "another status or did not respond, which counts only against the webhook."
+        "another status or did not respond, which counts only against the callback."
     )
     status: int | None = Field(
         description="The HTTP status of the response, or null if there was no response."
@@ -133,15 +133,15 @@ class WebhookAttempt(responses.ResponseModel):
     )
     attempt: int = Field(description="The event's attempt number.")
     next_try_at: responses.UtcTimestamp | None = Field(
-        description="When the server retries the webhook, or null if no retry was scheduled.",
+        description="When the server retries the callback, or null if no retry was scheduled.",
         validation_alias="next_at",
     )
 
 
-class WebhookAttemptList(responses.ResponseModel):
+class CallbackAttemptList(responses.ResponseModel):
     """A page of delivery attempts, newest first."""
 
-    attempts: responses.PageItems[WebhookAttempt]
+    attempts: responses.PageItems[CallbackAttempt]
     next_page_token: responses.NextPageToken
 
 
@@ -167,7 +167,7 @@ def attempts_endpoint(router: Router, access: Access, summary: str) -> Endpoint:
         "/callbacks/<callback_id>/attempts",
         access=access,
         summary=summary,
-        description="Returns a webhook's delivery attempts, newest first. Attempts are kept for the event "
+        description="Returns a callback's delivery attempts, newest first. Attempts are kept for the event "
         "retention period. Response bodies are not included, and every network error appears as "
         "`failed` with no duration.",
         response_examples={"basic": ATTEMPTS_EXAMPLE},

@@ -99,9 +99,9 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Ask a tenant administrator for a role that has the permission.",
     ),
     "webhook-signature-invalid": ProblemText(
-        "A delivery to a webhook source has no valid signature, or its signed timestamp is more than 5 "
+        "A delivery to a source has no valid signature, or its signed timestamp is more than 5 "
         "minutes from the server's time. No event was published.",
-        "Check that the webhook source has the provider's scheme and its current signing secret, and that "
+        "Check that the source has the provider's scheme and its current signing secret, and that "
         "no proxy changes the body. Then redeliver the webhook.",
     ),
     "protocol-disabled": ProblemText(
@@ -174,27 +174,27 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Change that schedule with `PATCH /api/v1/schedules/{schedule_id}`, or use another name.",
     ),
     "callback-conflict": ProblemText(
-        "The request conflicts with the current state of the agent's webhooks. The webhook's "
-        "status may not allow the action, another request may have changed the webhook, or the "
-        "agent may have reached its webhook limit. Also, an agent can have only one active webhook "
+        "The request conflicts with the current state of the agent's callbacks. The callback's "
+        "status may not allow the action, another request may have changed the callback, or the "
+        "agent may have reached its callback limit. Also, an agent can have only one active callback "
         "in `deliver` mode per project. In that case, `callback_id` identifies the existing "
-        "webhook. Nothing was changed.",
-        "Follow the advice in `detail`. If another webhook already delivers the project's events, "
-        "suspend or delete that webhook first.",
+        "callback. Nothing was changed.",
+        "Follow the advice in `detail`. If another callback already delivers the project's events, "
+        "suspend or delete that callback first.",
         {"callback_status": "rejected"},
     ),
     "callback-refused": ProblemText(
-        "The URL is not allowed for a webhook. The server did not send a request to it.",
+        "The URL is not allowed for a callback. The server did not send a request to it.",
         "Use an HTTPS URL with a public host name and port 443 or 8443. The URL must not contain a "
         "user name, password or fragment.",
     ),
     "challenge-failed": ProblemText(
-        "The webhook endpoint failed its verification challenge. `reason` gives the cause. "
+        "The callback endpoint failed its verification challenge. `reason` gives the cause. "
         "`unreachable` means a DNS, connection, certificate or timeout error, or an IP address "
         "that is not allowed. `status` means that the response status was not 200. `body` means "
         "that the response was too long, or was not a JSON object with `challenge_response`. "
         "`signature` means that `challenge_response` was not the HMAC of the challenge with the "
-        "newest secret. The webhook is saved, but it receives no deliveries. `callback_id` is its ID.",
+        "newest secret. The callback is saved, but it receives no deliveries. `callback_id` is its ID.",
         "Fix the endpoint, then retry the challenge with `POST "
         "/api/v1/agents/{agent_id}/callbacks/{callback_id}/challenge`.",
         {"reason": "signature", "callback_id": "cb_0198c5a1f3f67d4082a4b6c8dae1f359"},
@@ -265,7 +265,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Then retry.",
     ),
     "limit-reached": ProblemText(
-        "The maximum number of agents, services, projects, rooms, schedules, webhook sources or "
+        "The maximum number of agents, services, projects, rooms, schedules, sources or "
         "memory keys already exists. `kind` says which, and `limit` is the maximum.",
         "Delete an object of this kind, or use an existing one. The limit cannot be raised.",
         {"kind": "schedules", "limit": 1_000},

@@ -177,7 +177,7 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     errors.IdempotencyInFlight: ProblemType(
         "idempotency-in-flight", 409, "Original request still in progress"
     ),
-    errors.CallbackConflict: ProblemType("callback-conflict", 409, "Webhook conflict"),
+    errors.CallbackConflict: ProblemType("callback-conflict", 409, "Callback conflict"),
     errors.ScheduleExists: ProblemType("schedule-exists", 409, "Schedule already exists"),
     errors.TurnConflict: ProblemType("turn-conflict", 409, "Turn failed"),
     errors.CursorGone: ProblemType("cursor-gone", 410, "Cursor no longer valid"),
@@ -187,8 +187,8 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     UnsupportedMediaType: ProblemType("unsupported-media-type", 415, "Unsupported media type"),
     errors.ValidationFailed: ProblemType("validation-error", 422, "Validation failed"),
     errors.RecipientRefused: ProblemType("recipient-refused", 422, "Invalid recipient"),
-    errors.CallbackRefused: ProblemType("callback-refused", 422, "Webhook URL not allowed"),
-    errors.ChallengeFailed: ProblemType("challenge-failed", 422, "Webhook challenge failed"),
+    errors.CallbackRefused: ProblemType("callback-refused", 422, "Callback URL not allowed"),
+    errors.ChallengeFailed: ProblemType("challenge-failed", 422, "Callback challenge failed"),
     errors.IdempotencyKeyReused: ProblemType(
         "idempotency-key-reused", 422, "Idempotency key reused"
     ),

@@ -50,13 +50,13 @@ class Producer(ResponseModel):
 
     kind: Literal["agent", "service", "source", "server", "member"] = Field(
         description="The kind of publisher. `server` marks events that Restante creates, such as "
-        "delivery reports. `source` marks webhook sources."
+        "delivery reports. `source` marks webhooks from providers."
     )
     id: str
     name: str
     signed: bool = Field(
         description="Whether the publish request had a valid HTTP message signature or, for an "
-        "webhook source, the provider's signature."
+        "source, the provider's signature."
     )
 
 

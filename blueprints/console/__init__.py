@@ -18,6 +18,7 @@ from blueprints.console.callbacks import (
 )
 from blueprints.console.callbacks.callback_status import callback_status_label
 from blueprints.console.common import errors, filter_bar, filters, layout, responses
+from blueprints.console.common.flashes import FlashSessionInterface
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
 from blueprints.console.coordination import assignments, rooms
@@ -123,5 +124,6 @@ def install(app: Flask) -> None:
         actor_labels=audit.ACTOR_LABELS,
     )
     app.jinja_env.tests["event_id"] = filters.is_event_id
+    app.session_interface = FlashSessionInterface()
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

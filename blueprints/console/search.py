@@ -58,7 +58,7 @@ _PAGES = {
         "Webhook callbacks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ
     ),
     Prefix.ATTEMPT: _Page(
-        "Webhook deliveries", "callback_attempts.show", "attempt_id", Permission.CALLBACKS_READ
+        "Callback deliveries", "callback_attempts.show", "attempt_id", Permission.CALLBACKS_READ
     ),
     Prefix.ASSIGNMENT: _Page("Assignments", "assignments.show", "assignment_id"),
     Prefix.JOB: _Page("Jobs", "jobs.show", "job_id", Permission.QUARANTINE_READ),

@@ -205,7 +205,7 @@ _ACTION_DESCRIPTIONS = {
     ScopeAction.CLAIM: "Claim and settle the agent's events.",
     ScopeAction.PUBLISH: "Publish events to agents in the project.",
     ScopeAction.MEMORY: "Write the agent's own memory.",
-    ScopeAction.CALLBACK: "Manage the agent's webhooks.",
+    ScopeAction.CALLBACK: "Manage the agent's callbacks.",
     ScopeAction.PEER_MEMORY: "Write, but not read, the memory of other agents in the project.",
 }
 _TENANT_SCOPE_DESCRIPTIONS = {
@@ -213,10 +213,10 @@ _TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.AGENTS_WRITE: "Create and update agents, services, projects and credentials.",
     TenantScope.GRANTS_READ: "Read grants.",
     TenantScope.GRANTS_WRITE: "Change grants.",
-    TenantScope.CALLBACKS_READ: "Read the webhooks of all agents.",
-    TenantScope.CALLBACKS_WRITE: "Approve, reject, suspend and resume webhooks.",
-    TenantScope.SOURCES_READ: "Read webhook sources and their delivery counts.",
-    TenantScope.SOURCES_WRITE: "Create, change and delete webhook sources.",
+    TenantScope.CALLBACKS_READ: "Read the callbacks of all agents.",
+    TenantScope.CALLBACKS_WRITE: "Approve, reject, suspend and resume callbacks.",
+    TenantScope.SOURCES_READ: "Read sources and their delivery counts.",
+    TenantScope.SOURCES_WRITE: "Create, change and delete sources.",
     TenantScope.QUARANTINE_READ: "Read quarantined events.",
     TenantScope.QUARANTINE_WRITE: "Redrive and discard quarantined events.",
     TenantScope.EVENTS_READ: "Read the receipts of all events in the tenant.",
@@ -241,8 +241,7 @@ TAGS = {
     "Receipts": "Track the status and result of the events that you published.",
     "OAuth": "Get, inspect and revoke access tokens.",
     "Memory": "Read and write an agent's key-value store, which is separate for each project.",
-    "Webhooks": "Receive an agent's events or notifications over HTTPS. URLs and fields call a "
-    "webhook a `callback`.",
+    "Callbacks": "Receive an agent's events or notifications over HTTPS.",
     "Sources": "Receive webhooks from GitHub, Linear, Sentry and other senders as events.",
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
@@ -258,7 +257,7 @@ TAGS = {
     "Quarantine": "Inspect, redrive and discard the failed events in quarantine (dead-letter "
     "queue).",
     "Bulk jobs": "Track and stop the jobs that redrive, discard, cancel or erase many events.",
-    "Webhook administration": "Review, approve and suspend the webhooks of all agents.",
+    "Callback administration": "Review, approve and suspend the callbacks of all agents.",
     "Tenant": "Manage the settings that apply to the whole tenant.",
     "Audit log": "Read the record of administrative actions and denied requests.",
     "Monitoring": "Check the server's health and collect metrics.",
@@ -539,8 +538,8 @@ _PATH_PARAMETERS = {
     "schedule_id": ("The schedule's ID.", "sch_0198c5a1f3f27b14a8c35d7e9f02b468"),
     "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
     "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
-    "callback_id": ("The webhook's ID.", CALLBACK_ID),
-    "source_id": ("The webhook source's ID.", SOURCE_ID),
+    "callback_id": ("The callback's ID.", CALLBACK_ID),
+    "source_id": ("The source's ID.", SOURCE_ID),
     "job_id": ("The job's ID.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
     "service_id": ("The service's ID.", SERVICE_ID),
 }

@@ -54,7 +54,7 @@ SERVICES = Cap("services", 1_000, "Remove a service first")
 PROJECTS = Cap("projects", 1_000, "Use an existing project")
 ROOMS = Cap("rooms", 10_000, "Use an existing room")
 SCHEDULES = Cap("schedules", 1_000, "Delete a schedule first")
-SOURCES = Cap("sources", 1_000, "Delete a webhook source first")
+SOURCES = Cap("sources", 1_000, "Delete a source first")
 MEMORY_KEYS = Cap("keys", 10_000, "Delete a memory key first", per="agent and project")
 
 

@@ -67,7 +67,7 @@ def check_slug(slug: str) -> str:
 
 
 _CALLBACK_NAME = (
-    select("webhook of " + Client.name)
+    select("callback of " + Client.name)
     .where(Client.principal_id == Callback.agent_id)
     .scalar_subquery()
 )

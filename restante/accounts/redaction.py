@@ -63,7 +63,7 @@ class RedactedJson:
 
     Attributes:
         event_type: The type of the event whose payload this is.
-        is_webhook: The value is the body of a webhook source, which the server may have wrapped.
+        is_webhook: The value is the body of a webhook, which the server may have wrapped.
     """
 
     _stored: bytes = field(repr=False)

@@ -85,7 +85,7 @@ def check_names(session: Session, tenant_id: bytes, filters: WaitingFilter) -> N
         raise NotFound(f"No project in this tenant has the slug {project!r}.")
     if producer and not _is_known_producer(session, tenant_id, producer):
         raise NotFound(
-            f"No agent, service or webhook source in this tenant has the ID or name {producer!r}."
+            f"No agent, service or source in this tenant has the ID or name {producer!r}."
         )
 
 

@@ -85,8 +85,8 @@ def record_challenge(
     hook = lock_callback(session, tenant_id, challenge.callback_id)
     if hook.challenge_id != challenge.id:
         raise CallbackConflict(
-            "While this challenge was running, another request changed the webhook or started a "
-            "new challenge. Fetch the webhook to see its current status."
+            "While this challenge was running, another request changed the callback or started a "
+            "new challenge. Fetch the callback to see its current status."
         )
     now = database_now(session)
     reason = result.reason if now <= challenge.ends_at else ChallengeFailure.UNREACHABLE
@@ -204,7 +204,7 @@ def apply_decision(
     status_after(hook, transition)
     if becomes_active and hook.url != url:
         raise CallbackConflict(
-            "The webhook's URL changed during this request. Review the new URL, then retry."
+            "The callback's URL changed during this request. Review the new URL, then retry."
         )
     now = database_now(session)
     if becomes_active:
@@ -257,7 +257,7 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
             or not set(other.projects).isdisjoint(hook.projects)
         ):
             raise CallbackConflict(
-                f"The active webhook {other.public_id} already delivers this agent's events for "
-                "one of these projects. Suspend or reject that webhook first.",
+                f"The active callback {other.public_id} already delivers this agent's events for "
+                "one of these projects. Suspend or reject that callback first.",
                 callback_id=other.public_id,
             )

@@ -170,7 +170,7 @@ def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement 
         case DeliveryOutcome.REFUSED:
             failure = Failure(
                 f"callback_{result.status}",
-                f"The webhook endpoint returned HTTP {result.status}.",
+                f"The callback endpoint returned HTTP {result.status}.",
                 EventOutcome.FAILED,
             )
             return Release(delivery.event_id, delivery.generation, error=failure)

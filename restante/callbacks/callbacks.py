@@ -89,15 +89,15 @@ _PAST_PARTICIPLES: Mapping[CallbackTransition, str] = {
     CallbackTransition.REMOVE: "removed",
 }
 _REMEDIES: Mapping[CallbackStatus, str] = {
-    CallbackStatus.CHALLENGE_FAILED: "Fix the endpoint and retry the challenge, or reject the webhook.",
-    CallbackStatus.PENDING_APPROVAL: "Approve or reject the webhook.",
-    CallbackStatus.ACTIVE: "To stop deliveries, suspend or reject the webhook.",
-    CallbackStatus.SUSPENDED: "Resume or reject the webhook.",
+    CallbackStatus.CHALLENGE_FAILED: "Fix the endpoint and retry the challenge, or reject the callback.",
+    CallbackStatus.PENDING_APPROVAL: "Approve or reject the callback.",
+    CallbackStatus.ACTIVE: "To stop deliveries, suspend or reject the callback.",
+    CallbackStatus.SUSPENDED: "Resume or reject the callback.",
     CallbackStatus.REJECTED: (
-        "To request approval again, the agent can change the webhook's url, mode or projects, or "
-        "register a new webhook."
+        "To request approval again, the agent can change the callback's url, mode or projects, or "
+        "register a new callback."
     ),
-    CallbackStatus.REMOVED: "The agent can register a new webhook.",
+    CallbackStatus.REMOVED: "The agent can register a new callback.",
 }
 
 
@@ -105,7 +105,7 @@ def explain_invalid_transition(status: CallbackStatus, transition: CallbackTrans
     """Explain why a transition is not allowed from `status`, and what can be done instead."""
     sources = " or ".join(source for source, other in STATUS_TRANSITIONS if other is transition)
     return (
-        f"The webhook cannot be {_PAST_PARTICIPLES[transition]}, because its status is {status}. "
+        f"The callback cannot be {_PAST_PARTICIPLES[transition]}, because its status is {status}. "
         f"This action requires the status {sources}. {_REMEDIES[status]}"
     )
 

@@ -121,7 +121,7 @@ def count_challenge(
     if len(sent_times) >= MAX_CHALLENGES_PER_HOST:
         remaining = sent_times[-1] + HOST_LIMIT_WINDOW - now
         raise RateLimited(
-            f"The webhook's host has reached the limit of {MAX_CHALLENGES_PER_HOST} challenges "
+            f"The callback's host has reached the limit of {MAX_CHALLENGES_PER_HOST} challenges "
             "per hour. Retry later.",
             retry_after_seconds=max(1, round(remaining.total_seconds())),
         )

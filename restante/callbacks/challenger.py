@@ -54,13 +54,13 @@ MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
 # All network failures share one message, so that a tenant cannot scan the network with challenges.
 _FAILURE_MESSAGES = {
-    ChallengeFailure.UNREACHABLE: "The server could not reach the webhook endpoint. Check its DNS "
+    ChallengeFailure.UNREACHABLE: "The server could not reach the callback endpoint. Check its DNS "
     "records, TLS certificate and firewall.",
-    ChallengeFailure.STATUS: "The webhook endpoint did not return HTTP 200 for the challenge. "
+    ChallengeFailure.STATUS: "The callback endpoint did not return HTTP 200 for the challenge. "
     "Make sure that the endpoint handles callback_challenge requests without redirecting.",
-    ChallengeFailure.BODY: "The webhook endpoint returned an invalid challenge response. Return a "
+    ChallengeFailure.BODY: "The callback endpoint returned an invalid challenge response. Return a "
     "JSON object of at most 4 KiB with a challenge_response string.",
-    ChallengeFailure.SIGNATURE: "The webhook endpoint returned the wrong challenge_response. "
+    ChallengeFailure.SIGNATURE: "The callback endpoint returned the wrong challenge_response. "
     "Return the HMAC-SHA256 of the challenge in lowercase hex, keyed with the newest secret.",
 }
 
@@ -247,7 +247,7 @@ class Challenger:
             self.egress.check(url, tenant_id=tenant_id)
         except (EgressRefused, CallFailed) as error:
             log.info(
-                "The webhook URL is not allowed or could not be resolved.",
+                "The callback URL is not allowed or could not be resolved.",
                 extra={"tag": "callback_verdict", "detail": describe_egress_error(error)},
             )
             self.pad_failure_time(started)
@@ -256,7 +256,7 @@ class Challenger:
 
     def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
-        message = "Too many webhook challenges and tests are in progress. Retry in a few seconds."
+        message = "Too many callback challenges and tests are in progress. Retry in a few seconds."
         return self._slots.hold(Owner(tenant_id, member), timeout=0, message=message)
 
     def pad_failure_time(self, started: float) -> None:

@@ -95,7 +95,7 @@ class LeaseEnded(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """One webhook request. If `event_id` is None, it is a notification of events up to `cursor`."""
+    """One callback request. If `event_id` is None, it is a notification of events up to `cursor`."""
 
     message_id: str
     body: bytes

@@ -79,7 +79,7 @@ def prepare_test(
     admin.require(Permission.CALLBACKS_DEBUG)
     hook = callbacks.lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
     if not hook.is_approved:
-        raise CallbackConflict("Only an approved webhook can receive a test delivery.")
+        raise CallbackConflict("Only an approved callback can receive a test delivery.")
     now = database_now(session)
     _count_use(session, hook, now)
     kid, key = keys.get_signing_key(session, now)
@@ -102,7 +102,7 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
     def check_approval(session: Session) -> None:
         current = callbacks.get_callback(session, hook.tenant_id, hook.public_id)
         if not current.is_approved or current.url != hook.url:
-            raise CallbackConflict("The webhook changed before the test delivery was sent.")
+            raise CallbackConflict("The callback changed before the test delivery was sent.")
 
     result = send_signed(egress, hook, test, before_send=lambda: database.run(check_approval))
 
@@ -136,7 +136,7 @@ def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
     requeued = end_retry_delays(session, event_ids_of(failures))
     hook, now = callbacks.lock_callback(session, admin.tenant_id, hook.id), database_now(session)
     if hook.status is not CallbackStatus.ACTIVE:
-        raise CallbackConflict("Only an active webhook can be retried.")
+        raise CallbackConflict("Only an active callback can be retried.")
     # No relay holds a lease while the circuit is open. Otherwise, `due_at` can be a lease's expiry.
     is_waiting = hook.circuit is Circuit.OPEN and (hook.next_try_at or now) > now
     if not is_waiting and not requeued:
@@ -155,7 +155,7 @@ def _count_use(session: Session, hook: Callback, now: datetime) -> None:
     excess = resets_at - now - BURST * REFILL_INTERVAL
     if excess > timedelta(0):
         raise RateLimited(
-            "This webhook has had too many test deliveries and retries.",
+            "This callback has had too many test deliveries and retries.",
             retry_after_seconds=math.ceil(excess.total_seconds()),
         )
     hook.manual_limit_resets_at = resets_at

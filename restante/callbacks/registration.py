@@ -89,7 +89,7 @@ def register(
     )
     if count_rows(session, select(Callback.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
         raise CallbackConflict(
-            f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
+            f"The agent already has the maximum of {MAX_CALLBACKS} callbacks. Delete one first."
         )
     now = database_now(session)
     hook = Callback(

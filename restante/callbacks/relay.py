@@ -1,4 +1,4 @@
-"""The relay, which delivers webhooks and periodically challenges active callbacks again.
+"""The relay, which delivers callbacks and periodically challenges active callbacks again.
 
 Any number of relays can share the work, because they coordinate through the callback rows. The code
 that creates a relay can supply a tracing hook for deliveries.
@@ -100,7 +100,7 @@ ParallelMap = Callable[
 
 @dataclass(eq=False, repr=False)
 class Relay:
-    """The sender of webhooks. Create one per process, and call it with no transaction open."""
+    """The sender of callbacks. Create one per process, and call it with no transaction open."""
 
     database: Database
     egress: Egress
@@ -132,7 +132,7 @@ class Relay:
                 batch = self._prepare(lease, concurrency)
             except LeaseEnded:
                 log.info(
-                    "The relay stopped delivering because it no longer holds the webhook's lease.",
+                    "The relay stopped delivering because it no longer holds the callback's lease.",
                     extra={"tag": "callback_turn_over", "callback": lease.callback.public_id},
                 )
                 return sent

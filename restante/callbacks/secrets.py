@@ -1,4 +1,4 @@
-"""Validate, store and rotate the secrets with which webhooks are signed.
+"""Validate, store and rotate the secrets with which callbacks are signed.
 
 Secrets are stored encrypted. After a rotation, the previous secret also signs for 24 hours.
 """

@@ -72,7 +72,7 @@ def send_signed(
         )
     except (EgressRefused, CallFailed) as error:
         log.info(
-            "A webhook delivery failed.",
+            "A callback delivery failed.",
             extra={
                 "tag": "callback_failed",
                 "callback": hook.public_id,

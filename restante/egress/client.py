@@ -180,7 +180,7 @@ class CheckedRoute:
 
 @dataclass(frozen=True, slots=True)
 class EgressResponse(ParsedResponse):
-    """The response to an outbound request. A tenant may see only an excerpt, for an approved webhook.
+    """The response to an outbound request. A tenant may see only an excerpt, for an approved callback.
 
     Attributes:
         headers: The first value of each header, by lower-case name.

@@ -2,7 +2,7 @@
 
 An error's `detail` is the same whatever the reason. A tenant that could tell the reasons apart
 could use the server to scan its network. `reason` and `note` are only for the platform's audit log
-and the server's administrator. A tenant admin may see the `cause` for an approved webhook.
+and the server's administrator. A tenant admin may see the `cause` for an approved callback.
 """
 
 from __future__ import annotations

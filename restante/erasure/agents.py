@@ -318,7 +318,7 @@ def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
 
 
 def _erase_profile(batch: _Batch, _: str) -> None:
-    """Erase the agent's description, its webhook addresses and the details of its logins."""
+    """Erase the agent's description, its callback addresses and the details of its logins."""
     agent_id = batch.agent_id
     for table, names in (
         (Client, ("description", "capabilities")),

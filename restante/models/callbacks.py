@@ -1,4 +1,4 @@
-"""Models for webhook callbacks: callbacks, signing secrets, challenges and delivery attempts."""
+"""Models for callbacks, signing secrets, challenges and delivery attempts."""
 
 from __future__ import annotations
 

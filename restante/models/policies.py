@@ -254,7 +254,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
     CallbackResponse: Policy(_CALLBACK, PrunedBy.CLEANUP),
     Source: Policy(_TENANT, _CONFIGURATION),
     SourceSecret: Policy(_SOURCE, PrunedBy.CLEANUP),
-    SourceCount: Policy(_SOURCE, NotPruned("Each webhook source has a fixed number of rows.")),
+    SourceCount: Policy(_SOURCE, NotPruned("Each source has a fixed number of rows.")),
     # Streams and statistics
     Notification: Policy(_RECIPIENT, PrunedBy.CLEANUP),
     OpenStream: Policy(_RECIPIENT, PrunedBy.CLEANUP),

@@ -1,4 +1,4 @@
-"""Models for webhook sources: sources, their secrets and their delivery counts."""
+"""Models for sources, their secrets and their delivery counts."""
 
 from __future__ import annotations
 

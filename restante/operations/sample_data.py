@@ -1,6 +1,6 @@
 """Fill the demo with agents whose events wait or have failed, each for a different reason.
 
-The data comes from the real operations. Only the results of webhook challenges are made up, so that
+The data comes from the real operations. Only the results of callback challenges are made up, so that
 no request is sent. All of it is in the demo's own project, because a second project would make the
 quickstart's commands ambiguous.
 """

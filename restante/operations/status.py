@@ -74,7 +74,7 @@ def load_system_status(session: Session, member: Member) -> SystemStatus:
             ("Bulk jobs, such as redrives", _oldest_due_at(session, BulkJob.__table__, now)),
             ("Unread assignments", _oldest_due_at(session, Assignment.__table__, now)),
             ("Schedules", _oldest_due_at(session, Schedule.__table__, now)),
-            ("Webhooks", _oldest_due_at(session, Callback.__table__, now)),
+            ("Callbacks", _oldest_due_at(session, Callback.__table__, now)),
         ],
         sampled_at,
     )

@@ -51,7 +51,7 @@ class AnsweredByPeople(NoSingleScope):
 
     def __init__(self) -> None:
         super().__init__(
-            "People answer this inbox in the console, so tokens and webhooks cannot claim, settle "
+            "People answer this inbox in the console, so tokens and callbacks cannot claim, settle "
             "or commit its events. To change this, ask an administrator to empty the agent's "
             "answered_by list."
         )

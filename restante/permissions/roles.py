@@ -129,17 +129,17 @@ RULES: Mapping[Permission, PermissionRule] = {
         remedy="Ask a tenant admin to open this page and enter the code that the device shows.",
     ),
     Permission.CALLBACKS_READ: PermissionRule(
-        "view webhook callbacks and their deliveries",
+        "view callbacks and their deliveries",
         _TENANT_ROLES,
         scope=TenantScope.CALLBACKS_READ,
     ),
     Permission.CALLBACKS_DEBUG: PermissionRule(
-        "send test deliveries, retry webhooks, and view their full URLs, network errors and "
+        "send test deliveries, retry callbacks, and view their full URLs, network errors and "
         "response excerpts",
         _ADMIN,
     ),
     Permission.SOURCES_READ: PermissionRule(
-        "view webhook sources and their delivery counts",
+        "view sources and their delivery counts",
         _TENANT_ROLES,
         scope=TenantScope.SOURCES_READ,
     ),
@@ -176,16 +176,16 @@ RULES: Mapping[Permission, PermissionRule] = {
         "revoke credentials", _ADMIN, scope=TenantScope.AGENTS_WRITE
     ),
     Permission.CALLBACKS_WRITE: PermissionRule(
-        "approve, resume and challenge webhooks, and rotate their secrets",
+        "approve, resume and challenge callbacks, and rotate their secrets",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.CALLBACKS_WRITE,
     ),
     Permission.CALLBACKS_SUSPEND: PermissionRule(
-        "suspend and reject webhook callbacks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
+        "suspend and reject callbacks", _ADMIN, scope=TenantScope.CALLBACKS_WRITE
     ),
     Permission.SOURCES_WRITE: PermissionRule(
-        "create, change and delete webhook sources",
+        "create, change and delete sources",
         _ADMIN,
         requires_sudo=True,
         scope=TenantScope.SOURCES_WRITE,

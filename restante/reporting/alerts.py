@@ -203,12 +203,12 @@ class Alerts:
         stalled: Expired leases in `inboxes` that were not claimed again.
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
-        webhooks: The webhook callbacks that are failing or have failed their challenge.
+        callbacks: The callbacks that are failing or have failed their challenge.
         stopped_jobs: The redrives that their test event stopped, until someone acts on them.
         growth: The growth of those of `inboxes` that are falling behind, by the agent's public id.
         unroutable: The number of assignments that no agent can take.
-        suspended: The suspended webhook callbacks.
-        to_approve: The webhook callbacks that await approval, if the reader may approve them.
+        suspended: The suspended callbacks.
+        to_approve: The callbacks that await approval, if the reader may approve them.
         depths: The depths of all inboxes that have unfinished events.
     """
 
@@ -230,7 +230,7 @@ class Alerts:
     stalled: Sequence[StalledEvents]
     refusing_sources: Sequence[RefusingSource]
     paused_schedules: Sequence[Schedule]
-    webhooks: UnhealthyCallbacks
+    callbacks: UnhealthyCallbacks
     stopped_jobs: Sequence[BulkJob]
     growth: Mapping[str, int]
     unroutable: int
@@ -297,7 +297,7 @@ def load_alerts(
         without_access=held(WaitReason.ACCESS),
         refusing_sources=list_refusing_sources(session, admin, limit=MAX_PRODUCERS),
         paused_schedules=list_self_paused(session, admin, limit=MAX_PRODUCERS),
-        webhooks=list_unhealthy(session, admin),
+        callbacks=list_unhealthy(session, admin),
         stopped_jobs=list_stopped_jobs(session, admin, limit=MAX_STOPPED_JOBS),
         growth=find_growing_inboxes(session, overviews),
         unroutable=count_unroutable(session, admin) if unroutable is None else unroutable,

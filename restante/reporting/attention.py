@@ -13,7 +13,7 @@ from restante.reporting.urgency import Urgency
 ProblemIds = tuple[str, str | None]
 """An ID that stays the same while a problem lasts, and the public ID of the resource to name.
 
-Names leave the server in notifications. So the resource must be an agent or a webhook source,
+Names leave the server in notifications. So the resource must be an agent or a source,
 which only administrators can name.
 """
 
@@ -42,7 +42,7 @@ def _identify_agent(item: Any) -> ProblemIds:
     return item.agent.public_id, item.agent.public_id
 
 
-def _identify_webhook(hook: Callback) -> ProblemIds:
+def _identify_callback(hook: Callback) -> ProblemIds:
     return hook.public_id, encode_id(Prefix.AGENT, hook.agent_id)
 
 
@@ -87,12 +87,12 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         Urgency.is_stuck_event_due,
     ),
     "failing_webhooks": AlertKind(
-        "Webhook callback failing",
-        lambda a: a.webhooks.failing,
-        lambda health: _identify_webhook(health.callback),
+        "Callback failing",
+        lambda a: a.callbacks.failing,
+        lambda health: _identify_callback(health.callback),
     ),
     "refusing_sources": AlertKind(
-        "Webhook source refused deliveries",
+        "Source refused deliveries",
         lambda a: a.refusing_sources,
         lambda source: (source.public_id, source.public_id),
     ),
@@ -115,9 +115,9 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         lambda urgency, stalled: urgency.is_backlog_due(stalled.inbox),
     ),
     "failed_challenges": AlertKind(
-        "Webhook callback failed its challenge",
-        lambda a: a.webhooks.challenge_failed,
-        lambda health: _identify_webhook(health.callback),
+        "Callback failed its challenge",
+        lambda a: a.callbacks.challenge_failed,
+        lambda health: _identify_callback(health.callback),
     ),
     "unroutable": AlertKind(
         "Assignments not routed",
@@ -131,9 +131,9 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     "away": AlertKind(
         "Offline with pending events", lambda a: a.away, _identify_agent, Urgency.is_backlog_due
     ),
-    "suspended": AlertKind("Webhook callback suspended", lambda a: a.suspended, _identify_webhook),
+    "suspended": AlertKind("Callback suspended", lambda a: a.suspended, _identify_callback),
     "to_approve": AlertKind(
-        "Webhook callback pending approval", lambda a: a.to_approve, _identify_webhook
+        "Callback pending approval", lambda a: a.to_approve, _identify_callback
     ),
     "paused": AlertKind("Paused with pending events", lambda a: a.paused, _identify_agent),
 }

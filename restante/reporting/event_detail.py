@@ -215,7 +215,7 @@ def load_provider_message(session: Session, admin: AdminCaller, event_id: bytes)
 
 
 def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -> str | None:
-    """Return the URL of the pull request that a webhook source's event is about, if any.
+    """Return the URL of the pull request that a source's event is about, if any.
 
     Like a title, the URL needs no audited read, and any redaction rule withholds it.
     """

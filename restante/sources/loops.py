@@ -45,9 +45,9 @@ NOTES = {
     State.QUARANTINED: " (quarantined, because the agent seems to answer its own messages)",
 }
 _FAILURE = (
-    "The agent seems to answer its own messages: the webhook source delivered after each run, and "
+    "The agent seems to answer its own messages: the source delivered after each run, and "
     "was silent while the agent was idle. Make the agent skip its own messages, or allow loops in "
-    "the webhook source's settings. Then redrive or discard the event."
+    "the source's settings. Then redrive or discard the event."
 )
 
 

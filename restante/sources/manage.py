@@ -257,7 +257,7 @@ def _build_values(
     """Validate settings and return their column values. A project comes with its recipients."""
     if unknown := settings.keys() - {"name", "project", "recipients", *_OPTIONAL_SETTINGS}:
         raise TypeError(
-            f"A webhook source has no setting {min(unknown)}. Add its rule to _OPTIONAL_SETTINGS."
+            f"A source has no setting {min(unknown)}. Add its rule to _OPTIONAL_SETTINGS."
         )
     values: dict[str, Any] = {}
     if "name" in settings:
@@ -300,7 +300,7 @@ def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, nam
     )
     if session.scalar(query) not in (None, source_id):
         raise errors.ValidationFailed.at(
-            "/name", f"must be unique, but a webhook source is already named {name}"
+            "/name", f"must be unique, but a source is already named {name}"
         )
     return name
 

@@ -62,7 +62,7 @@ class SourceVerifier:
         """Start to verify a request. Raises SourceSignatureInvalid if no body can be valid."""
         if not self.keys:
             raise SourceSignatureInvalid(
-                "The webhook source has no signing secret yet, so it refuses every delivery. Set the "
+                "The source has no signing secret yet, so it refuses every delivery. Set the "
                 "secret in the console or with `restante source set-secret`, then redeliver."
             )
         return SignatureCheck(self.source.scheme, self.source.signature_header, self.keys, headers)
@@ -217,7 +217,7 @@ def _get_recipients(session: Session, source: Source) -> tuple[bytes, ...]:
     if remaining := tuple(a for a in agent_ids if found.can_receive(a, source.project.slug)):
         return remaining
     raise RecipientRefused(
-        f"None of the webhook source's recipients has access to the project {source.project.slug}. Grant the "
+        f"None of the source's recipients has access to the project {source.project.slug}. Grant the "
         "project to one of them, or change the recipients. Then redeliver the webhook.",
         recipients=sorted(source.recipients),
     )

@@ -163,7 +163,7 @@ def _require_header(headers: Headers, name: str) -> bytes:
         return value
     raise SourceSignatureInvalid(
         f"The request has no {name} header, so it cannot be verified. Set the "
-        "secret at the provider, and check that the webhook source was created for this provider."
+        "secret at the provider, and check that the source was created for this provider."
     )
 
 

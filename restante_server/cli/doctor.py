@@ -362,9 +362,9 @@ def check_source_secrets(settings: Settings, database: Database) -> Iterator[Fin
     if source_ids := database.run(SourceSecrets(settings.secret_keys).list_undecryptable):
         yield Finding.warning(
             "source_secrets",
-            f"The secrets of some webhook sources ({len(source_ids)} in total, such as {source_ids[0]}) "
+            f"The secrets of some sources ({len(source_ids)} in total, such as {source_ids[0]}) "
             "were encrypted with a different key, so their deliveries fail. Put that key in "
-            "RESTANTE_SECRET_KEY_PREVIOUS, or set each webhook source's secret again.",
+            "RESTANTE_SECRET_KEY_PREVIOUS, or set each source's secret again.",
         )
 
 

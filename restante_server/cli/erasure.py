@@ -104,7 +104,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
 @click.option(
     "--producer",
     metavar="NAME",
-    help="Only events from this agent, service or webhook source (name or ID).",
+    help="Only events from this agent, service or source (name or ID).",
 )
 @click.option("--project", metavar="SLUG", help="Only events in this project.")
 @click.option("--type", metavar="TYPE", help="Only events of exactly this type.")

@@ -1,4 +1,4 @@
-"""The `restante source` commands, which manage webhook sources.
+"""The `restante source` commands, which manage sources.
 
 No command takes a secret as an argument, because other users can read a process's arguments.
 """
@@ -142,10 +142,10 @@ def create(
     if_missing: bool,
     **options: Any,
 ) -> None:
-    """Create a webhook source and print its URL.
+    """Create a source and print its URL.
 
     If you give no secret, a random one is printed once. Linear, PagerDuty, Sentry, Slack and Stripe
-    issue their own. Set it later with `restante source set-secret`. Until then, the webhook source
+    issue their own. Set it later with `restante source set-secret`. Until then, the source
     refuses every delivery.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
@@ -165,7 +165,7 @@ def create(
 
     with _explain_refused_recipients():
         found, is_new = find_or_create(find, add, if_missing=if_missing)
-    headline = describe_creation("webhook source", name, found.public_id, is_new=is_new)
+    headline = describe_creation("source", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, created=is_new)
     if is_new and found.types:
         _warn_about_filter(found)
@@ -175,19 +175,19 @@ def create(
 @base.tenant_option
 @base.pagination_options
 def list_tenant_sources(tenant: str, **paging: Any) -> None:
-    """List a tenant's webhook sources, sorted by name. Secrets are never shown."""
+    """List a tenant's sources, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, manage.list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
-    print_page("sources", page.map(_serialize), columns, "webhook sources")
+    print_page("sources", page.map(_serialize), columns, "sources")
 
 
 @source.command("show", examples=["restante source show --tenant acme github"])
 @base.tenant_option
 @source_argument
 def show(tenant: str, reference: str) -> None:
-    """Show a webhook source and its delivery counts.
+    """Show a source and its delivery counts.
 
-    SOURCE is the webhook source's name or ID.
+    SOURCE is the source's name or ID.
     """
 
     def work(session: Session, admin: AdminCaller) -> tuple[Source, dict[str, str]]:
@@ -222,9 +222,9 @@ def show(tenant: str, reference: str) -> None:
     "--revoke-old-secrets", is_flag=True, help="Stop accepting replaced secrets immediately."
 )
 def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: Any) -> None:
-    """Change a webhook source's settings. Its URL stays the same.
+    """Change a source's settings. Its URL stays the same.
 
-    SOURCE is the webhook source's name or ID. Options that can be repeated replace the whole list.
+    SOURCE is the source's name or ID. Options that can be repeated replace the whole list.
     """
     changes = base.select_given(options)
     if changes["no_supersede"] and "newest_only" in changes:
@@ -241,7 +241,7 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
     if not changes and not revoke_old_secrets:
         raise click.UsageError("Give at least one setting to change, such as --recipient.")
     found = _update(tenant, reference, revoke_old_secrets=revoke_old_secrets, **changes)
-    _print_change(found, f"Updated webhook source {found.name}.", None)
+    _print_change(found, f"Updated source {found.name}.", None)
     if changes.get("types"):
         _warn_about_filter(found)
 
@@ -258,9 +258,9 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
 def rotate_secret(
     tenant: str, reference: str, secret_file: BinaryIO | None, *, revoke_old_secrets: bool
 ) -> None:
-    """Set or replace a webhook source's signing secret.
+    """Set or replace a source's signing secret.
 
-    SOURCE is the webhook source's name or ID. The old secret stays valid for 24 hours.
+    SOURCE is the source's name or ID. The old secret stays valid for 24 hours.
 
     If you give no secret, a random one is printed once. If the provider issues its own, the command
     prompts for it, or reads it from standard input.
@@ -272,7 +272,7 @@ def rotate_secret(
     elif secret is None:
         secret = _read_secret(sys.stdin.buffer)
     found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
-    headline = f"Set the secret of webhook source {found.name}."
+    headline = f"Set the secret of source {found.name}."
     if found.old_secret_expires_at is not None:
         headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
     _print_change(found, headline, generated)
@@ -281,7 +281,7 @@ def rotate_secret(
 set_secret = copy(rotate_secret)
 set_secret.name = "set-secret"
 set_secret.help = (
-    "Set a webhook source's first signing secret.\n\nThis is another name for `rotate-secret`."
+    "Set a source's first signing secret.\n\nThis is another name for `rotate-secret`."
 )
 set_secret.epilog = base.format_examples("restante source set-secret --tenant acme stripe")
 source.add_command(set_secret)
@@ -291,9 +291,9 @@ source.add_command(set_secret)
 @base.tenant_option
 @source_argument
 def delete(tenant: str, reference: str) -> None:
-    """Delete a webhook source. Its URL stops working, and its events are kept.
+    """Delete a source. Its URL stops working, and its events are kept.
 
-    SOURCE is the webhook source's name or ID.
+    SOURCE is the source's name or ID.
     """
 
     def work(session: Session, admin: AdminCaller) -> Source:
@@ -302,7 +302,7 @@ def delete(tenant: str, reference: str) -> None:
         return found
 
     found = run_as_admin(tenant, work)
-    text = f"Deleted webhook source {found.name}. Also delete the webhook at the provider."
+    text = f"Deleted source {found.name}. Also delete the webhook at the provider."
     print_result({"source_id": found.public_id}, text)
 
 
@@ -336,7 +336,7 @@ def _get_source(session: Session, admin: AdminCaller, reference: str) -> Source:
     if reference.isprintable() and (found := manage.find_source_by_name(session, admin, reference)):
         return found
     raise NotFound(
-        f"No webhook source in this tenant has the ID or name {reference!r}. To list them, run "
+        f"No source in this tenant has the ID or name {reference!r}. To list them, run "
         "`restante source list`."
     )
 
@@ -361,14 +361,14 @@ def _print_change(found: Source, headline: str, generated: str | None, **extra: 
     print_result(data, *lines)
     if not found.has_secret:
         print_notice(
-            "The webhook source has no secret yet, so it refuses every delivery. Set the provider's "
+            "The source has no secret yet, so it refuses every delivery. Set the provider's "
             "signing secret with `restante source set-secret`."
         )
 
 
 def _warn_about_filter(found: Source) -> None:
     print_notice(
-        f"The webhook source publishes only these types: {', '.join(found.types or ())}. Check their "
+        f"The source publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
         "change the filter has no effect."
     )
@@ -379,7 +379,7 @@ def _describe(found: Source, names: dict[str, str]) -> str:
     if found.old_secret_expires_at is not None:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
     facts = {
-        "Webhook source": f"{found.name} ({found.public_id})",
+        "Source": f"{found.name} ({found.public_id})",
         "URL": found.build_url(load_public_url()),
         "Scheme": found.scheme,
         "Secret": secret,
@@ -407,7 +407,7 @@ def _describe(found: Source, names: dict[str, str]) -> str:
         lines.append(f"{outcome:<15}{count.deliveries:<7} {last}  {detail}".rstrip())
     if found.filter_drops_everything:
         lines.append(
-            "\nWarning: since the webhook source was last changed, its type filter has dropped deliveries "
+            "\nWarning: since the source was last changed, its type filter has dropped deliveries "
             "and accepted none. Compare Types with the last ignored type, and correct the filter "
             "with `restante source update --type`. Dropped deliveries cannot be redelivered."
         )

@@ -24,7 +24,7 @@ def suspend(tenant: str, *, reason: str | None) -> None:
     """Suspend a tenant, and keep all of its data.
 
     TENANT is the tenant's name or ID. It gets no tokens, its requests fail with 401, and its
-    members cannot use the console. Its schedules, webhooks and retention stop.
+    members cannot use the console. Its schedules, callbacks and retention stop.
     """
     _set_suspended(tenant, suspended=True, reason=reason)
 

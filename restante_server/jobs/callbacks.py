@@ -108,6 +108,6 @@ class WebhookJob(Job):
 
 
 def send_challenges(_job: Job, relay: Relay) -> JobResult:
-    """Verify again that the receivers of active webhooks still hold their secrets."""
+    """Verify again that the receivers of active callbacks still hold their secrets."""
     sent = relay.challenge_due(limit=CHALLENGES_PER_PASS)
     return {"sent": sent, "more": int(sent == CHALLENGES_PER_PASS)}

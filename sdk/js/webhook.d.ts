@@ -13,7 +13,7 @@ export type Received = { kind: "delivery"; id: string; body: JsonObject } | { ki
 
 export class Receiver {
   /**
-   * @param secrets The webhook's secrets, newest first. Pass both during a rotation.
+   * @param secrets The callback's secrets, newest first. Pass both during a rotation.
    * @param options.jwks The server's key set (/oauth/jwks.json), or a function that fetches it. Without it, only the
    *   Standard Webhooks signature is checked, and not the RFC 9421 signature.
    * @param options.clock Returns the current Unix time in seconds.

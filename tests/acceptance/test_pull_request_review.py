@@ -29,12 +29,12 @@ TITLE = "#2 Add the average price (synchronize)"
 def add_webhook(phone: Phone, scheme: str = "github") -> Json:
     page = phone.page
     page.goto("/sources")
-    page.get_by_role("link", name="New webhook source").first.click()
+    page.get_by_role("link", name="New source").first.click()
     page.get_by_label("Name", exact=True).fill(scheme)
     page.locator("select[name=scheme]").select_option(scheme)
     page.get_by_label("Recipients").fill("pr-reviewer")
     page.get_by_label("Keep only the newest push to each pull request").check()
-    phone.submit("Create webhook source")
+    phone.submit("Create source")
     return {"url": page.inner_text("#url"), "secret": page.inner_text("#generated-secret")}
 
 

@@ -212,9 +212,9 @@ def _add_webhooks(world: World, admin: Caller) -> dict[str, str]:
     unverified = register(tracker, mode="notify", url="https://staging.example.org/hooks")
     call_out_to(world)
     return {
-        "healthy_webhook": healthy,
-        "failing_webhook": failing,
-        "unverified_webhook": unverified.json["callback_id"],
+        "healthy_callback": healthy,
+        "failing_callback": failing,
+        "unverified_callback": unverified.json["callback_id"],
         "attempt_id": attempt_id,
     }
 

@@ -90,8 +90,8 @@ def test_bulk_redrive_requeues_failed_events(
 
 def test_callbacks_can_be_approved_and_rejected(server: SeededServer, page: Page) -> None:
     for name, button, after, step in (
-        ("wanted", "Approve webhook", "active", "Approved"),
-        ("unwanted", "Reject webhook", "rejected", "Rejected"),
+        ("wanted", "Approve callback", "active", "Approved"),
+        ("unwanted", "Reject callback", "rejected", "Rejected"),
     ):
         callback_id = server.ids[name]
         page.goto(f"/callbacks/{callback_id}")
@@ -120,7 +120,7 @@ def test_changing_scopes_closes_the_agents_stream(server: SeededServer, page: Pa
     page.get_by_role("button", name="Preview changes").click()
     page.get_by_label("Reason").fill("another team plans routes")
     page.get_by_role("button", name="Apply changes").click()
-    page.wait_for_url("**/grants?applied=*")
+    page.wait_for_url("**/grants")
     while (line := lines.readline()) and b"revoked" not in line:
         assert b"reconnect" not in line
     assert line, "the stream ended without a word"

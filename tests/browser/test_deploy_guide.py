@@ -131,10 +131,10 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
     page.context.clear_cookies()
     page.goto(f"https://{host}/sources")
     press(page, "Sign in with a passkey")
-    follow(page, "New webhook source")
+    follow(page, "New source")
     page.get_by_label("Name", exact=True).fill("github")
     page.get_by_label("Recipients").fill("laptop")
-    press(page, "Create webhook source")
+    press(page, "Create source")
     url, secret = (page.locator(name).inner_text() for name in ("#url", "#generated-secret"))
 
     def deliver(event: str) -> None:

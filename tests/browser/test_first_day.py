@@ -143,7 +143,7 @@ def create_agent(page: Page, database: Database) -> dict[str, str]:
     follow(page, "New agent")
     page.get_by_label("Name", exact=True).fill("billing")
     page.get_by_role("textbox", name="project").fill("finance")
-    page.get_by_label("Webhook consumer").check()
+    page.get_by_label("Callback consumer").check()
     submit_after_an_hour(page, database, "Create agent")
     exports = page.locator(".snippet:visible pre", has_text="RESTANTE_CLIENT_SECRET").inner_text()
     return dict(word.split("=", 1) for word in shlex.split(exports) if word != "export")
@@ -169,7 +169,7 @@ def send_event(page: Page, event_type: str) -> None:
     press(page, "Send event")
 
 
-def register_webhook(variables: dict[str, str], endpoint: Server, folder: Path) -> None:
+def register_callback(variables: dict[str, str], endpoint: Server, folder: Path) -> None:
     """Register the endpoint as the agent, with a signed request."""
     body = {"url": f"https://localhost:{endpoint.port}/hook", "mode": "deliver", "secret": SECRET}
     request = Request(
@@ -212,11 +212,11 @@ def test_admin_needs_no_server_command_after_the_first_link(
         page.goto(event_url)
         expect_heading(page, "completed")
 
-    register_webhook(variables, endpoint, tmp_path)
+    register_callback(variables, endpoint, tmp_path)
     follow(page, "Webhook callbacks")
     page.locator("main a[href^='/callbacks/cb_']").first.click()
     page.get_by_label("Reason").fill("This is our own endpoint.")
-    submit_after_an_hour(page, database, "Approve webhook")
+    submit_after_an_hour(page, database, "Approve callback")
     expect(page.locator("#steps")).to_contain_text("Approved")
     send_event(page, "receipt")
     expect_heading(page, "completed")

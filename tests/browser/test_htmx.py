@@ -125,7 +125,7 @@ def test_ended_session_keeps_typed_input(server: SeededServer, page: Page) -> No
     age_sessions(server.world.state.database, timedelta(hours=1))
     poll(page)
     expect(page.get_by_text("Your session has ended.")).to_be_visible()
-    page.get_by_role("button", name="Approve webhook").click()
+    page.get_by_role("button", name="Approve callback").click()
     page.wait_for_url("**/sign-in?next=/sign-in/again/kept/*")
 
 
@@ -133,14 +133,17 @@ def test_approval_is_saved_during_reauthentication(server: SeededServer, page: P
     page.goto(f"/callbacks/{server.ids['unwanted']}")
     page.get_by_label("Reason").fill("asked the owner")
     age_sessions(server.world.state.database, timedelta(minutes=11))
-    page.get_by_role("button", name="Approve webhook").click()
+    page.get_by_role("button", name="Approve callback").click()
     page.wait_for_url("**/sign-in/again?next=/sign-in/again/kept/*")
 
 
 def test_approval_shows_errors_and_its_result_in_place(server: SeededServer, page: Page) -> None:
     page.goto(f"/callbacks/{server.ids['wanted']}")
     page.evaluate("window.isSamePage = true")
-    approve, alert = page.get_by_role("button", name="Approve webhook"), page.locator("#form-error")
+    approve, alert = (
+        page.get_by_role("button", name="Approve callback"),
+        page.locator("#form-error"),
+    )
     page.get_by_label("Reason").fill(" ")
     approve.click()
     expect(alert).to_contain_text("Enter a reason")
@@ -150,7 +153,7 @@ def test_approval_shows_errors_and_its_result_in_place(server: SeededServer, pag
     approve.click()
     expect(alert).to_contain_text("The server did not respond")
     approve.click()
-    expect(page.get_by_role("button", name="Suspend webhook")).to_be_visible()
+    expect(page.get_by_role("button", name="Suspend callback")).to_be_visible()
     expect(alert).to_be_empty()
     expect(page.get_by_label("Reason")).to_be_empty()
     assert page.evaluate("window.isSamePage")

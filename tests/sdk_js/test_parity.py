@@ -37,7 +37,7 @@ def test_clients_have_the_same_methods(javascript_api: dict[str, list[str]]) -> 
     javascript = {re.sub("([A-Z])", r"_\1", name).lower() for name in javascript_api["methods"]}
     python = {name for name in dir(restante_agent.Client) if not name.startswith("_")}
     python_only = {"from_environment", "perform", "publish_many", "read_if_changed", "with_options"}
-    python_only |= {"register_webhook", "webhooks", "remove_webhook"}
+    python_only |= {"register_callback", "callbacks", "remove_callback"}
     assert python - python_only == javascript - {"catch_up", "with"}
 
 

@@ -119,7 +119,7 @@ def replace_agent(site: Installation, name: str) -> None:
     try:
         _use_agent(site.admin, agent, name)
         _use_keys(site, agent, name)
-        callback_id = site.register_webhook(agent, "notify")
+        callback_id = site.register_callback(agent, "notify")
         agent.call("POST", f"/agents/me/callbacks/{callback_id}/secret", secret=SECRET)
     finally:
         site.admin.call("POST", f"/admin/agents/{agent.id}/remove")

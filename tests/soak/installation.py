@@ -181,7 +181,7 @@ class Installation:
         self.console = self.sign_in()
         stack.callback(self.console.client.close)
         self._configure()
-        self.register_webhook(self.agents["webhook"], "deliver")
+        self.register_callback(self.agents["webhook"], "deliver")
         self.sdk.create_room("everyone", WORKERS, project="main")
         tick = Publication(recipients=WORKERS, project="main", type="tick", payload={})
         self.schedule_id = self.sdk.create_schedule("tick", "* * * * *", tick).schedule_id
@@ -203,7 +203,7 @@ class Installation:
         secret = self.database.run(lambda s: create_link(s, self.member, LinkPurpose.SIGN_IN))
         return Console(self.url, f"/sign-in/{secret}")
 
-    def register_webhook(self, agent: Caller, mode: str) -> str:
+    def register_callback(self, agent: Caller, mode: str) -> str:
         """Register and approve a webhook, and return its ID."""
         url = f"https://{self.receiver.address}/{agent.id}"
         created = agent.call("POST", "/agents/me/callbacks", url=url, secret=SECRET, mode=mode)

@@ -34,7 +34,7 @@ ALREADY_CREATED = (
 ROLE_DESCRIPTIONS = {
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
-    "device logins, webhooks, members and settings.",
+    "device logins, callbacks, members and settings.",
 }
 
 

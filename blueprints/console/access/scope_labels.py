@@ -11,7 +11,7 @@ _ACTION_LABELS = {
     ScopeAction.CLAIM: ("Claim and acknowledge", "its events in"),
     ScopeAction.PUBLISH: ("Publish", "events to agents in"),
     ScopeAction.MEMORY: ("Write", "its own memory in"),
-    ScopeAction.CALLBACK: ("Register", "webhook callbacks for"),
+    ScopeAction.CALLBACK: ("Register", "callbacks for"),
     ScopeAction.PEER_MEMORY: ("Write", "the memory of other agents in"),
 }
 
@@ -58,9 +58,9 @@ PRESETS = (
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH),
     ),
     ScopePreset(
-        "webhook_consumer",
-        "Webhook consumer",
-        "Processes and publishes events, and can register webhooks to receive them.",
+        "callback_consumer",
+        "Callback consumer",
+        "Processes and publishes events, and can register callbacks to receive them.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK),
     ),
 )

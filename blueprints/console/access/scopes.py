@@ -6,8 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -107,7 +108,6 @@ def show(session: Session, agent_id: str) -> Response:
         other_slugs=others[:MAX_PROJECT_ROWS],
         next_slug=next(iter(others[MAX_PROJECT_ROWS:]), None),
         actions=list(ScopeAction),
-        applied="applied" in request.args,
         may_edit=current_user.can(Permission.GRANTS_WRITE)
         and inbox.agent.status is not ClientStatus.REMOVED,
     )
@@ -144,7 +144,9 @@ def apply(session: Session) -> Response:
     except ValidationFailed as exc:
         detail = exc.members["errors"][0]["detail"].rstrip(".")
         return _render_preview(session, FormError(f"Scopes: {detail}. Nothing was changed."))
-    return redirect(url_for(".show", agent_id=agent.public_id, applied="yes"), 303)
+    history_url = url_for(".history", agent=agent.public_id)
+    flash(Markup('Changes applied. <a href="{}">View history</a>').format(history_url))
+    return redirect(url_for(".show", agent_id=agent.public_id), 303)
 
 
 def _render_preview(session: Session, error: FormError | None = None) -> Response:

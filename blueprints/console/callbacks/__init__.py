@@ -1,1 +1,1 @@
-"""Pages for webhook callbacks."""
+"""Pages for callbacks."""

@@ -1,4 +1,4 @@
-"""The page of one webhook delivery attempt, and the audited view of its response."""
+"""The page of one callback delivery attempt, and the audited view of its response."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
         "No response",
         "got no response",
         "Check DNS, the TLS certificate and the firewall. Tenant admins can see which of them "
-        "failed while the webhook is approved.",
+        "failed while the callback is approved.",
     ),
     NetworkCause.LOOKUP: CauseText(
         "DNS lookup failed",
@@ -90,7 +90,7 @@ _FIXED_TEXTS = {
     Condition.AGENT_PAUSED: "events stay in the inbox until the agent is resumed.",
     Condition.MISSING_SCOPES: "the agent lacks the required scopes.",
     Condition.RESUMED: "no delivery has been attempted since the last failure.",
-    Condition.NEVER_DELIVERED: "the webhook is active and waiting for its first event.",
+    Condition.NEVER_DELIVERED: "the callback is active and waiting for its first event.",
 }
 
 
@@ -123,7 +123,7 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
             unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
             text = f"{_CHALLENGE_SUMMARIES.get(callback.challenge_reason or '', unreachable)}."
             if callback.is_approved:
-                text += " Deliveries continue, but repeated wrong answers suspend the webhook."
+                text += " Deliveries continue, but repeated wrong answers suspend the callback."
         case Condition.SUSPENDED | Condition.REJECTED:
             text = full_stop(callback.status_reason or "no reason was recorded")
         case Condition.HEALTHY:
@@ -182,7 +182,7 @@ def explain_result(attempt: DeliveryAttempt) -> str:
             f"The endpoint accepted the {'test delivery' if attempt.is_test else 'notification'}."
         )
     if attempt.is_test and attempt.outcome is DeliveryOutcome.GONE:
-        return "The same response to a real delivery would suspend the webhook."
+        return "The same response to a real delivery would suspend the callback."
     if 300 <= attempt.status < 400:
         return "Restante does not follow redirects. The agent must register the final URL."
     if attempt.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
@@ -193,7 +193,7 @@ def explain_result(attempt: DeliveryAttempt) -> str:
 _EXPLANATIONS = {
     DeliveryOutcome.DELIVERED: "The endpoint accepted the event, which completed it.",
     DeliveryOutcome.ACCEPTED: "The endpoint accepted the event, and must acknowledge it through the API.",
-    DeliveryOutcome.GONE: "This status tells Restante to suspend the webhook.",
+    DeliveryOutcome.GONE: "This status tells Restante to suspend the callback.",
     DeliveryOutcome.REFUSED: "The endpoint rejected this event, which used one of its attempts. "
     "After the last attempt, the event is quarantined.",
     DeliveryOutcome.FAILED: "The request reached the endpoint or a proxy in front of it, which "

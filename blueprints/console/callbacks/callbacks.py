@@ -1,4 +1,4 @@
-"""Callbacks (webhooks): health, approval, tests, retries, suspension and secret rotation.
+"""Callbacks: health, approval, tests, retries, suspension and secret rotation.
 
 A view that sends a request holds no transaction while it waits.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import timedelta
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -49,11 +49,6 @@ FILTERS = (
     *(status.value for status in CallbackStatus if status is not CallbackStatus.REMOVED),
 )
 PENDING = CallbackStatus.PENDING_APPROVAL
-_NOTICES = {
-    "retrying": "The retry has started. Its result appears under Delivery attempts in a few seconds.",
-    "not-waiting": "No delivery is waiting for a retry. Pending events are sent as they arrive.",
-    "testing": "The test delivery is in progress. Its result appears under Delivery attempts.",
-}
 _MAX_ECHOED_LENGTH = 2_000
 """The number of characters of the reason that are shown again after an error."""
 
@@ -121,7 +116,6 @@ def _render_callback(
         error=error,
         callback=callback,
         health=health,
-        notice=_NOTICES.get(request.args.get("notice", "")),
         agent_id=agent_id,
         inbox=inbox,
         pending=inbox.counts[EventStatus.PENDING],
@@ -159,7 +153,7 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo_label="Approve webhook",
+    sudo_label="Approve callback",
 )
 def approve(callback_id: str) -> Response:
     """Check the callback's URL again, and approve it."""
@@ -170,7 +164,7 @@ def approve(callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
-    sudo_label="Resume webhook",
+    sudo_label="Resume callback",
 )
 def resume(callback_id: str) -> Response:
     """Resume a suspended callback. It is challenged first unless it has just passed a challenge."""
@@ -223,7 +217,10 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
     try:
         read_attempt(session, current_user.admin, attempt_id)
     except errors.NotFound:
-        return redirect(url_for(".show", callback_id=callback_id, notice="testing"), 303)
+        flash(
+            "The test delivery is in progress. Its result appears under Delivery attempts.", "info"
+        )
+        return redirect(url_for(".show", callback_id=callback_id), 303)
     return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id), 303)
 
 
@@ -235,19 +232,22 @@ def retry(callback_id: str) -> Response:
         was_waiting = run_transaction(lambda s: retry_now(s, current_user.admin, callback_id))
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
-    notice = "retrying" if was_waiting else "not-waiting"
-    return redirect(url_for(".show", callback_id=callback_id, notice=notice), 303)
+    if was_waiting:
+        flash("The retry has started. Its result appears under Delivery attempts in a few seconds.")
+    else:
+        flash("No delivery is waiting for a retry. Pending events are sent as they arrive.", "info")
+    return redirect(url_for(".show", callback_id=callback_id), 303)
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
-@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Reject webhook")
+@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Reject callback")
 def reject(session: Session, callback_id: str) -> Response:
     """Reject the callback, so that nothing is sent to it."""
     return _decide(session, callback_id, CallbackTransition.REJECT)
 
 
 @blueprint.post("/callbacks/<callback_id>/suspend")
-@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Suspend webhook")
+@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Suspend callback")
 def suspend(session: Session, callback_id: str) -> Response:
     """Suspend the callback. No delivery starts until it is resumed."""
     return _decide(session, callback_id, CallbackTransition.SUSPEND)
@@ -256,7 +256,7 @@ def suspend(session: Session, callback_id: str) -> Response:
 @blueprint.post("/callbacks/<callback_id>/secret")
 @permission_required(
     Permission.CALLBACKS_WRITE,
-    sudo_label="Rotate webhook secret",
+    sudo_label="Rotate callback secret",
 )
 def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one once."""
@@ -328,7 +328,7 @@ def _describe_failure(error: errors.RestanteError) -> str:
             return f"The challenge failed. {callback_status.CHALLENGE_FAILURES.get(reason, reason)}"
         case errors.CallbackRefused():
             return (
-                "This server no longer allows requests to the webhook's URL. Nothing was changed."
+                "This server no longer allows requests to the callback's URL. Nothing was changed."
             )
         case errors.RateLimited():
             wait = duration(timedelta(seconds=error.retry_after_seconds))

@@ -22,13 +22,14 @@ NEXT_COOKIE = "restante-next"
 AUTHORIZATION_COOKIE = "restante-authorization"
 THEME_COOKIE = "restante-theme"
 SECRET_COOKIE = "restante-new-secret"
+FLASH_COOKIE = "restante-flash"
 THEMES = ("light", "dark")
 _MAX_COOKIE_LENGTH = 200
 
 
 def read_cookie(request: Request, name: str, *, max_length: int = _MAX_COOKIE_LENGTH) -> str | None:
     """Return the cookie's value, or None if it is missing, empty or too long to be ours."""
-    value = request.cookies.get(_cookie_name(name), "")
+    value = request.cookies.get(cookie_name(name), "")
     return value if value and len(value) <= max_length else None
 
 
@@ -37,7 +38,7 @@ def set_cookie(
 ) -> None:
     """Set a cookie. Without `max_age` it lasts until the browser closes."""
     response.set_cookie(
-        _cookie_name(name),
+        cookie_name(name),
         value,
         max_age=max_age,
         path="/",
@@ -50,7 +51,7 @@ def set_cookie(
 def delete_cookie(response: Response, name: str) -> None:
     """Tell the browser to delete a cookie."""
     response.delete_cookie(
-        _cookie_name(name), path="/", secure=is_https(), httponly=True, samesite="Lax"
+        cookie_name(name), path="/", secure=is_https(), httponly=True, samesite="Lax"
     )
 
 
@@ -75,5 +76,6 @@ def is_https() -> bool:
     return app_state().settings.public_url.startswith("https:")
 
 
-def _cookie_name(name: str) -> str:
+def cookie_name(name: str) -> str:
+    """Return the name under which the browser stores a cookie."""
     return f"__Host-{name}" if is_https() else name

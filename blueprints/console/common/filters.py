@@ -27,7 +27,6 @@ _UNUSUAL_BLANK = re.compile(r"(?![ \n\t]|(?<=[\u2139-\u27ff\U0001f300-\U0001faff
 """A blank other than a space, a line feed, a tab or the selector that completes an emoji."""
 _TERMS = {
     "claimed": "in progress",
-    "source": "webhook source",
 }
 _PLACEHOLDER = "\N{EN DASH}"
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))

@@ -207,7 +207,7 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
     failures = [
         counted("Failed attempts", "claimed", attrgetter("failed_attempts")),
         counted("Expired leases", "scheduled", attrgetter("lease_expirations")),
-        counted("Webhook errors", "webhook", attrgetter("webhook_errors")),
+        counted("Callback errors", "webhook", attrgetter("webhook_errors")),
         counted("Quarantined", "quarantined", attrgetter("newly_quarantined")),
     ]
     age = [sampled("Age", "pending", "oldest_pending_seconds")]

@@ -9,7 +9,7 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, check_reason, parse_count, read_reason
+from blueprints.console.common.forms import FormError, check_reason, read_reason
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
@@ -120,8 +120,6 @@ def in_flight(session: Session, agent_id: str) -> Response:
         in_flight=events,
         projects=load_slugs(session),
         labels=load_labels(session, current_user.admin, [event.event_id for event in events]),
-        released=parse_count(request.args.get("released", "")),
-        ended=parse_count(request.args.get("ended", "")),
         page_token=token,
     )
 
@@ -256,7 +254,7 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
     credentials = list_credentials(
         session, admin, PrincipalKind.AGENT, agent_id, limit=REMOVAL_COUNT_CAP
     )
-    webhooks = list_for_review(session, admin, limit=REMOVAL_COUNT_CAP, agent_id=inbox.agent.id)
+    callbacks = list_for_review(session, admin, limit=REMOVAL_COUNT_CAP, agent_id=inbox.agent.id)
     return render_form(
         "console/inboxes/agent_remove.html",
         error=error,
@@ -267,7 +265,7 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         assignment_count_cap=COUNT_CAP,
         grants=len(get_grants(session, inbox.agent.id)),
         credentials=len(credentials.items),
-        webhooks=len(webhooks.items),
+        callbacks=len(callbacks.items),
         reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
     )

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, redirect, request
+from flask import Blueprint, flash, redirect, request
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
+from blueprints.console.common.filters import plural
 from blueprints.console.common.forms import InvalidInput, join_errors
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import attachment
@@ -52,7 +53,11 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
         detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
         raise InvalidInput(detail, title="No agents selected", back_url=query.url(page))
     count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
-    return redirect(query.url(page, **{"paused" if paused else "resumed": count}), 303)
+    inboxes = plural(count, "inbox", "inboxes")
+    if count:
+        note = "A paused inbox still receives events, but its agent cannot claim them."
+        flash(f"Paused {inboxes}. {note}" if paused else f"Resumed {inboxes}.")
+    return redirect(query.url(page), 303)
 
 
 @blueprint.post("/inboxes/export")

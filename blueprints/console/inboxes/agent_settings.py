@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from flask import Blueprint, redirect, url_for
+from flask import Blueprint, flash, redirect, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -75,7 +75,8 @@ def update(session: Session, agent_id: str) -> Response:
     agent = lock_live_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent_id)
     form = AgentForm(agent)
     if form.save(partial(change_agent, session, current_user.admin, agent_id)):
-        return redirect(url_for(".show", agent_id=agent.public_id, saved="yes"), 303)
+        flash("Settings saved.")
+        return redirect(url_for(".show", agent_id=agent.public_id), 303)
     return render_settings(session, agent_id, form=form)
 
 

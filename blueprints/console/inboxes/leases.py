@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 
-from flask import Blueprint, redirect, request, url_for
+from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common import forms
+from blueprints.console.common.filters import plural
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -60,10 +61,10 @@ def release(session: Session, agent_id: str) -> Response:
         return redirect(
             url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)), 303
         )
-    ended = len(generations) - count or None
-    return redirect(
-        url_for("console.agent.in_flight", agent_id=agent_id, released=count, ended=ended), 303
-    )
+    ended = len(generations) - count
+    note = f" {plural(ended, 'other lease')} had already ended." if ended else ""
+    flash(f"Released {plural(count, 'lease')}.{note}")
+    return redirect(url_for("console.agent.in_flight", agent_id=agent_id), 303)
 
 
 @blueprint.post("/events/<event_id>/deliver")

@@ -13,7 +13,7 @@ from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.forms import INVALID_CHOICE, parse_count, read_state_filter
+from blueprints.console.common.forms import INVALID_CHOICE, read_state_filter
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
@@ -70,7 +70,6 @@ def index(session: Session) -> ResponseReturnValue:
         state_labels=STATE_LABELS,
         slugs=load_slugs(session),
         projects=inboxes.load_granted_projects(session, page.items),
-        changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
         count_cap=inboxes.INBOX_COUNT_CAP,
     )
 
@@ -111,7 +110,6 @@ def show(session: Session, agent_id: str) -> Response:
         rows=rows,
         page_token=token,
         retrying=retrying,
-        retried=parse_count(request.args.get("retried", "")),
         waits=[load_details(session, admin.tenant_id, wait) for wait in waits],
         failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
     )

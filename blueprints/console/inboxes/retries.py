@@ -5,10 +5,11 @@ from __future__ import annotations
 from datetime import datetime
 from functools import partial
 
-from flask import Blueprint, redirect, request, url_for
+from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common.filters import plural
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.user import current_user
@@ -58,4 +59,13 @@ def retry_all(agent_id: str) -> Response:
     while token and retried < EVENTS_PER_REQUEST:
         count, token = run_transaction(partial(retry_page, token=token))
         retried += count
-    return redirect(list_url(retried=retried, more="yes" if token else None), 303)
+    note = (
+        "That is the limit for one request. Select Retry all now again to continue."
+        if token
+        else "Any that the agent postponed without an error, or that have just failed again, keep waiting."
+    )
+    if retried:
+        flash(f"{plural(retried, 'event')} can be claimed again. {note}")
+    else:
+        flash(f"No events were retried. {note}", "info")
+    return redirect(list_url(), 303)

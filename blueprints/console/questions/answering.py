@@ -6,8 +6,9 @@ from collections.abc import Callable, Collection
 from itertools import count, takewhile
 from typing import Any
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -18,10 +19,8 @@ from blueprints.console.common.json_format import format_json
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.questions import proposals
-from restante.accounts.clients import Client, lookup_client
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
 from restante.reporting.event_detail import find_pull_request_url
@@ -78,11 +77,17 @@ def next_question(session: Session) -> Response:
     """Redirect to the oldest open question, or to the list if there is none."""
     person = current_user.member
     queue = listing.find_queue(session, person, listing.list_inboxes(session, person))
-    sent = _load_sent_answer(session)
-    query: dict[str, Any] = {"answered": sent and sent.public_id}
+    if sent := _load_sent_answer(session):
+        action = {"accept": "accepted", "decline": "declined"}.get(sent.decision, "answered")
+        edit = " with an edited proposal" if sent.decision == "edit" else ""
+        url = url_for(".show", event_id=sent.public_id)
+        message = Markup('You {} the <a href="{}">previous question</a>{}.').format(
+            action, url, edit
+        )
+        flash(message + " This is the next one." if queue else message)
     if not queue:
-        return redirect(url_for(".index", **query), 303)
-    return redirect(url_for(".show", event_id=queue[0].public_id, **query), 303)
+        return redirect(url_for(".index"), 303)
+    return redirect(url_for(".show", event_id=queue[0].public_id), 303)
 
 
 def _parse_reply() -> answering.Reply:
@@ -121,14 +126,6 @@ def _load_sent_answer(session: Session) -> answering.RecordedAnswer | None:
     return sent if sent is not None and sent.member_id == current_user.member.id else None
 
 
-def _load_created_inbox(session: Session) -> Client | None:
-    """Return the question inbox that the `created` parameter names."""
-    if not (reference := request.args.get("created")):
-        return None
-    agent = lookup_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, reference)
-    return agent if agent is not None and agent.answered_by_people else None
-
-
 def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, once: bool) -> None:
     person, audit = current_user.member, current_user.origin
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
@@ -148,8 +145,6 @@ def _render_list(
         causes=listing.load_causes(session, current_user.admin, ids),
         inboxes={agent.id: agent for agent in inboxes},
         page_token=next_token,
-        sent=_load_sent_answer(session),
-        created=_load_created_inbox(session),
     )
 
 
@@ -176,5 +171,4 @@ def _render_question(
         typed_fields=_read_fields(),
         typed_response=typed.get("response", ""),
         was_refused=error is not None and error.status == 409,
-        sent=_load_sent_answer(session),
     )

@@ -5,11 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from flask import Blueprint, redirect, url_for
+from flask import Blueprint, flash, redirect, url_for
+from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common.edit_form import EditForm, TextField, WordsField
+from blueprints.console.common.filters import untrusted
 from blueprints.console.common.forms import create_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_slugs
@@ -63,9 +65,10 @@ def create(session: Session) -> Response:
 
     if (agent_id := form.create(create_inbox)) is None:
         return _render_form(session, form)
-    return redirect(
-        url_for("console.questions.index", created=encode_id(Prefix.AGENT, agent_id)), 303
-    )
+    url = url_for("console.inboxes.show", agent_id=encode_id(Prefix.AGENT, agent_id))
+    link = Markup('<a href="{}">{}</a>').format(url, untrusted(form.name.data, 60))
+    flash("Question inbox created. Agents can now send questions to the inbox " + link + ".")
+    return redirect(url_for("console.questions.index"), 303)
 
 
 @blueprint.post("/inboxes/<agent_id>/answerers")
@@ -82,9 +85,8 @@ def update_answerers(session: Session, agent_id: str) -> Response:
     form = AnswerersForm(answered_by=list_answerers(session, agent))
     if not form.save(lambda edited: set_answerers(session, admin, agent_id, edited["answered_by"])):
         return render_settings(session, agent_id, people=form)
-    return redirect(
-        url_for("console.agent_settings.show", agent_id=agent.public_id, saved="yes"), 303
-    )
+    flash("Settings saved.")
+    return redirect(url_for("console.agent_settings.show", agent_id=agent.public_id), 303)
 
 
 def _render_form(session: Session, form: QuestionInboxForm) -> Response:

@@ -1,1 +1,1 @@
-"""Pages for webhook sources."""
+"""Pages for sources."""

@@ -1,4 +1,4 @@
-"""Sources, which turn webhook sources into events: their health, set-up and settings.
+"""Sources, which turn webhooks into events: their health, set-up and settings.
 
 These forms have no field for the secret, so they can be saved during re-authentication. The secret
 is generated with the source, unless the provider may issue its own (see `source_secrets`).
@@ -128,7 +128,7 @@ def new(session: Session) -> Response:
 @blueprint.post("/sources/new")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Create webhook source",
+    sudo_label="Create source",
     draft_form=NewSourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
@@ -184,7 +184,7 @@ def edit(session: Session, source_id: str) -> Response:
 @blueprint.post("/sources/<source_id>/edit")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Save webhook source",
+    sudo_label="Save source",
     draft_form=SourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
@@ -209,7 +209,7 @@ def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
 
 
 @blueprint.post("/sources/<source_id>/delete")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete webhook source")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source")
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from flask import Blueprint, redirect, request, url_for
+from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -144,7 +144,8 @@ def update(session: Session, slug: str) -> Response:
     project = projects.read_project(session, current_user.admin, slug, locked=True)
     form = ProjectForm(project)
     if form.save(partial(projects.change_project, session, current_user.admin, slug)):
-        return redirect(url_for(".show", slug=project.slug, set="yes"), 303)
+        flash("Settings saved. Changes take effect within a second.")
+        return redirect(url_for(".show", slug=project.slug), 303)
     return _render_project(session, project, form)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from flask import Blueprint, redirect, request, url_for
+from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -61,7 +61,8 @@ def update(session: Session) -> Response:
     settings = read_settings(session, current_user.admin, locked=True)
     form = SettingsForm(settings)
     if form.save(partial(change_settings, session, current_user.admin)):
-        return redirect(url_for(".index", set="yes"), 303)
+        flash("Settings saved.")
+        return redirect(url_for(".index"), 303)
     return _render_settings(session, settings, form)
 
 

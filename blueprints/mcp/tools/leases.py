@@ -183,7 +183,7 @@ def describe_lease(context: ToolContext, event: Event) -> Result:
 def describe_sender(event: Event) -> str:
     """Return the kind and the ID of an event's sender."""
     kind = event["producer"]["kind"]
-    return f"{'webhook source' if kind == 'source' else kind} {event['producer']['id']}"
+    return f"{kind} {event['producer']['id']}"
 
 
 def _pick(event: Event, *names: str) -> dict[str, Any]:

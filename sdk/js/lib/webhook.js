@@ -33,7 +33,7 @@ export class Receiver {
 
   constructor(secrets, { jwks = null, clock = () => Date.now() / 1000 } = {}) {
     if (!Array.isArray(secrets) || !secrets.length) {
-      throw new ConfigurationError("Pass an array of the webhook's secrets, newest first.");
+      throw new ConfigurationError("Pass an array of the callback's secrets, newest first.");
     }
     this.#secrets = secrets.map(decodeSecret);
     this.#serverKeys = jwks === null ? null : new KeySet(jwks, clock);
@@ -181,7 +181,7 @@ async function verifySignature(keys, request, now) {
   const signature = fromBase64(encodedSignature);
   if (!signature || !(await platform.crypto.subtle.verify({ name: "Ed25519" }, key, signature, base))) {
     throw new VerificationError(
-      `The signature does not match ${method} ${url}. Check that this is the webhook's public URL.`,
+      `The signature does not match ${method} ${url}. Check that this is the callback's public URL.`,
     );
   }
   return base;

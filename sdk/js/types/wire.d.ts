@@ -9,7 +9,7 @@ export type EventStatus =
   | "scheduled" | "pending" | "claimed" | "completed" | "quarantined" | "cancelled" | "expired";
 
 export interface Producer {
-  /** "agent", "service", "source" (a webhook source), "member" or "server". */
+  /** "agent", "service", "source", "member" or "server". */
   kind: string;
   id: string;
   name: string | null;

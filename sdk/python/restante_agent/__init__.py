@@ -54,6 +54,7 @@ from restante_agent.version import __version__
 
 if TYPE_CHECKING:
     from restante_agent.api_types.assignments import Assignment
+    from restante_agent.api_types.callbacks import Callback, RemovedCallback
     from restante_agent.api_types.inbox import (
         AnsweredBy,
         CommitResult,
@@ -102,7 +103,6 @@ if TYPE_CHECKING:
         UnknownFrame,
     )
     from restante_agent.api_types.turns import Turn, TurnResult
-    from restante_agent.api_types.webhooks import RemovedWebhook, Webhook
     from restante_agent.auth.store import SavedLogin, find_login
     from restante_agent.client import AsyncClient, Client
     from restante_agent.handler_context import caused_by
@@ -126,7 +126,7 @@ else:
         "api_types.schedules",
         "api_types.stream",
         "api_types.turns",
-        "api_types.webhooks",
+        "api_types.callbacks",
         "handler_context",
         "messages",
         "untrusted",
@@ -189,6 +189,7 @@ __all__ = [
     "AsyncClient",
     "AttemptFailed",
     "BadRequest",
+    "Callback",
     "Claim",
     "ClaimedEvent",
     "Client",
@@ -246,7 +247,7 @@ __all__ = [
     "Reconnect",
     "Reject",
     "Release",
-    "RemovedWebhook",
+    "RemovedCallback",
     "Renew",
     "RestanteError",
     "RetryPolicy",
@@ -278,7 +279,6 @@ __all__ = [
     "Unreachable",
     "ValidationFailed",
     "VersionConflict",
-    "Webhook",
     "__version__",
     "catch_up",
     "catch_up_async",

@@ -284,9 +284,9 @@ class Client(_BaseClient):
     pause_schedule = _blocking(Calls.pause_schedule)
     resume_schedule = _blocking(Calls.resume_schedule)
     delete_schedule = _blocking(Calls.delete_schedule)
-    register_webhook = _blocking(Calls.register_webhook)
-    webhooks = _blocking(Calls.webhooks)
-    remove_webhook = _blocking(Calls.remove_webhook)
+    register_callback = _blocking(Calls.register_callback)
+    callbacks = _blocking(Calls.callbacks)
+    remove_callback = _blocking(Calls.remove_callback)
     ask = _blocking_wait(ask)
     wait_for_result = _blocking_wait(wait_for_result)
 
@@ -422,9 +422,9 @@ class AsyncApi(_BaseClient, ABC):
     pause_schedule = _async(Calls.pause_schedule)
     resume_schedule = _async(Calls.resume_schedule)
     delete_schedule = _async(Calls.delete_schedule)
-    register_webhook = _async(Calls.register_webhook)
-    webhooks = _async(Calls.webhooks)
-    remove_webhook = _async(Calls.remove_webhook)
+    register_callback = _async(Calls.register_callback)
+    callbacks = _async(Calls.callbacks)
+    remove_callback = _async(Calls.remove_callback)
 
     @abstractmethod
     async def perform(self, call: Call[T]) -> T:

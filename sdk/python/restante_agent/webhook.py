@@ -1,6 +1,6 @@
 """Verifying webhook deliveries and answering challenges, for any web framework.
 
-A delivery has two signatures: Standard Webhooks, made with the webhook's secret, and RFC 9421, made
+A delivery has two signatures: Standard Webhooks, made with the callback's secret, and RFC 9421, made
 with the server's key. For Flask and ASGI, see `restante_agent.webhook_adapters`.
 """
 
@@ -83,13 +83,13 @@ class ChallengeResponse:
 
 @dataclass
 class Receiver:
-    """Verifies the requests to one webhook URL. It is thread-safe.
+    """Verifies the requests to one callback URL. It is thread-safe.
 
     It rejects a replay of a request. A retry by the server has a new signature and is accepted, so
     use `Delivery.id` to detect duplicates.
 
     Args:
-        secrets: The webhook's secrets, newest first. Pass both during a rotation.
+        secrets: The callback's secrets, newest first. Pass both during a rotation.
         jwks: The server's key set (``{"keys": [...]}``), or a function that fetches it (see
             `make_key_fetcher`). If None, only the signature made with the secret is verified.
         clock: A function that returns the Unix time in seconds.
@@ -106,7 +106,7 @@ class Receiver:
 
     def __post_init__(self) -> None:
         if not self.secrets or isinstance(self.secrets, str):
-            raise ValueError("secrets must be a list of the webhook's secrets, newest first.")
+            raise ValueError("secrets must be a list of the callback's secrets, newest first.")
         if self.jwks is not None and not isinstance(self.jwks, Mapping):
             check_blocking_function(self.jwks, "jwks")
         self._hmac_keys = [_decode_secret(secret) for secret in self.secrets]
@@ -284,7 +284,7 @@ def _verify_signature(
         key.verify(base64.b64decode(signature[2], validate=True), base)
     except (InvalidSignature, ValueError):
         raise VerificationError(
-            f"The signature is invalid for {method} {url}. Check that this is the webhook's"
+            f"The signature is invalid for {method} {url}. Check that this is the callback's"
             " public URL."
         ) from None
     return base

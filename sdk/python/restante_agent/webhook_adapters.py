@@ -73,14 +73,14 @@ def handle_flask_request(
             A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
             result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
             If the loop limit has stopped its `ask`, `client` rejects the event instead.
-            For an `Outage`, the response is 503, which pauses the webhook and uses no attempt.
-        origin: The public scheme and host of the webhook URL, if a proxy changes them.
+            For an `Outage`, the response is 503, which pauses the callback and uses no attempt.
+        origin: The public scheme and host of the callback URL, if a proxy changes them.
         client: The client that settles events when `handle` returns a result.
 
     Raises:
         ConfigurationError: `handle` returned a result without `client`, or for a notification.
             Also raised if `handle` or `client` is of the wrong kind. The server's challenge then
-            fails too, so a new webhook gets no events.
+            fails too, so a new callback gets no events.
 
     """
     check_blocking_function(handle, "handle", "delivery", remedy=_USE_ASGI)
@@ -116,7 +116,7 @@ def handle_flask_request(
 
 
 class AsgiReceiver:
-    """An ASGI application that handles webhook requests. Mount it at the webhook's URL.
+    """An ASGI application that handles webhook requests. Mount it at the callback's URL.
 
     The arguments are those of `handle_flask_request`, except that `client` is an `AsyncClient` and `handle`
     may be a coroutine function. A synchronous `handle` blocks the event loop while it runs.
@@ -212,7 +212,7 @@ def _as_status(returned: object) -> int | None:
 
 
 def _respond_to_outage(error: Exception) -> _Response | None:
-    """Return the response that pauses the webhook if a handler's error is an outage."""
+    """Return the response that pauses the callback if a handler's error is an outage."""
     if (release := release_for_outage(error)) is None:
         return None
     log.warning("The webhook handler reported an outage: %s", release.outage)
@@ -236,7 +236,7 @@ async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int
     if delivery.body.get("claim_generation") is None:
         raise ConfigurationError(
             "The webhook handler returned a result for a notification, which has no event."
-            " Return None, or register the webhook with the mode deliver."
+            " Return None, or register the callback with the mode deliver."
         )
     claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
     if (action := action_for_result(claimed, returned)) is not None:

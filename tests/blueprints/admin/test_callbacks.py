@@ -26,9 +26,9 @@ def admin(world: World) -> Caller:
 
 
 def test_callback_shows_challenge_details_without_the_address(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     (reported,) = admin.get("admin/callbacks?status=pending_approval").json["callbacks"]
     assert reported == admin.get(f"admin/callbacks/{callback_id}").json
     assert (reported["callback_id"], reported["agent_name"]) == (callback_id, "hooked")
@@ -44,16 +44,16 @@ def test_callback_shows_challenge_details_without_the_address(
 
 
 def test_approve_suspend_resume_and_reject_change_the_status(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     seen = []
     for step in ("approve", "approve", "suspend", "resume", "reject", "reject"):
         response = decided(admin, callback_id, step)
         assert response.status_code == 200, response.text
         seen.append(response.json["status"])
     assert seen == ["active", "active", "suspended", "active", "rejected", "rejected"]
-    assert webhook_agent.get(f"A/callbacks/{callback_id}").json["status_reason"] == "agreed"
+    assert callback_agent.get(f"A/callbacks/{callback_id}").json["status_reason"] == "agreed"
     done = [(action, reason) for action, target, reason in audited(world, by=admin)]
     assert done == [
         (f"callback.{step}", "agreed") for step in ("approve", "suspend", "resume", "reject")
@@ -62,15 +62,15 @@ def test_approve_suspend_resume_and_reject_change_the_status(
         refused = decided(admin, callback_id, step)
         assert problem(refused) == (409, "callback-conflict")
         assert refused.json["callback_status"] == "rejected"
-    refused = webhook_agent.post(f"A/callbacks/{callback_id}/challenge")
+    refused = callback_agent.post(f"A/callbacks/{callback_id}/challenge")
     assert problem(refused) == (409, "callback-conflict")
-    assert "change the webhook's url, mode or projects" in refused.json["detail"]
+    assert "change the callback's url, mode or projects" in refused.json["detail"]
 
 
 def test_reason_allows_newlines_but_no_control_characters(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
-    path = f"admin/callbacks/{registered(webhook_agent)}"
+    path = f"admin/callbacks/{registered(callback_agent)}"
     for reason in ("a\0b", "a\x1bb", "a\x80b", " "):
         assert faults(admin.post(f"{path}/approve", {"reason": reason})) == ["/reason"]
     assert admin.get(path).json["status"] == "pending_approval"
@@ -78,10 +78,10 @@ def test_reason_allows_newlines_but_no_control_characters(
 
 
 def test_approval_requires_a_passed_challenge(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
     fake_receiver.receiver.answering = lambda _: http(b"no")
-    callback_id = register(webhook_agent).json["callback_id"]
+    callback_id = register(callback_agent).json["callback_id"]
     assert problem(decided(admin, callback_id, "approve")) == (409, "callback-conflict")
     without = admin.post(f"admin/callbacks/{callback_id}/reject", {})
     assert faults(without) == ["/reason"]
@@ -92,9 +92,9 @@ def test_approval_requires_a_passed_challenge(
 
 
 def test_approval_checks_the_url_again(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     fake_receiver.names._answers = [["10.0.0.1"]]
     refused = decided(admin, callback_id, "approve")
     assert problem(refused) == (422, "challenge-failed")
@@ -131,22 +131,22 @@ def test_one_delivering_callback_is_active_per_agent_and_project(
 
 
 def test_changing_the_mode_requires_a_new_approval(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     decided(admin, callback_id, "approve")
     path = f"A/callbacks/{callback_id}"
-    assert webhook_agent.post(f"{path}/challenge").json["status"] == "active"
-    assert webhook_agent.call("PATCH", path, json={"max_in_flight": 1}).json["status"] == "active"
-    changed = webhook_agent.call("PATCH", path, json={"mode": "notify"}).json
+    assert callback_agent.post(f"{path}/challenge").json["status"] == "active"
+    assert callback_agent.call("PATCH", path, json={"max_in_flight": 1}).json["status"] == "active"
+    changed = callback_agent.call("PATCH", path, json={"mode": "notify"}).json
     assert (changed["status"], changed["approved_at"]) == ("pending_approval", None)
 
 
 @pytest.mark.parametrize("status", [200, 204, 410])
 def test_only_three_wrong_answers_to_challenges_suspend_the_callback(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller, status: int
+    fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller, status: int
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     decided(admin, callback_id, "approve")
     receiver = fake_receiver.receiver
     path = f"A/callbacks/{callback_id}"
@@ -154,19 +154,19 @@ def test_only_three_wrong_answers_to_challenges_suspend_the_callback(
     for code in (None, 404, 502, status, status, status):
         receiver.failing = None if code else FailureCause.CONNECT
         receiver.answering = lambda _, code=code: http(b"", status=code)
-        assert webhook_agent.post(f"{path}/challenge").json["reason"]
-        seen.append(webhook_agent.get(path).json["status"])
+        assert callback_agent.post(f"{path}/challenge").json["reason"]
+        seen.append(callback_agent.get(path).json["status"])
     assert seen == ["active"] * 5 + ["suspended"]
-    assert "3 challenges" in webhook_agent.get(path).json["status_reason"]
+    assert "3 challenges" in callback_agent.get(path).json["status_reason"]
     receiver.answering = right()
-    assert webhook_agent.post(f"{path}/challenge").json["status"] == "suspended"
+    assert callback_agent.post(f"{path}/challenge").json["status"] == "suspended"
     assert decided(admin, callback_id, "resume").json["status"] == "active"
 
 
 def test_decisions_require_the_write_scope_and_the_same_tenant(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     reader = administrator(world, "acme", "reader", "tenant:callbacks:read")
     assert len(reader.get("admin/callbacks").json["callbacks"]) == 1
     for step in ("approve", "reject", "suspend", "resume"):

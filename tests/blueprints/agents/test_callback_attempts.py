@@ -34,15 +34,15 @@ def run_relay_once(fake_receiver: FakeReceiver) -> int:
 
 
 def test_attempts_are_listed_newest_first_until_pruned(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     scopes = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:events:publish")
     admin = administrator(world, "acme", "admin", *scopes)
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     decided(admin, callback_id, "approve")
     paths = (f"A/callbacks/{callback_id}/attempts", f"admin/callbacks/{callback_id}/attempts")
-    assert webhook_agent.get(paths[0]).json == {"attempts": [], "next_page_token": None}
-    (event,) = admin.publish(webhook_agent)
+    assert callback_agent.get(paths[0]).json == {"attempts": [], "next_page_token": None}
+    (event,) = admin.publish(callback_agent)
     fake_receiver.receiver.answering = lambda _: http(b"secret text", status=503)
     assert run_relay_once(fake_receiver) == 1
     fake_receiver.names._answers = [["10.0.0.1"]]
@@ -52,8 +52,8 @@ def test_attempts_are_listed_newest_first_until_pruned(
     fake_receiver.receiver.answering = lambda _: http(b"")
     world.pass_time(9)
     assert run_relay_once(fake_receiver) == 1
-    first = webhook_agent.get(f"{paths[0]}?limit=2").json
-    rest = webhook_agent.get(f"{paths[0]}?limit=2&page_token={first['next_page_token']}").json
+    first = callback_agent.get(f"{paths[0]}?limit=2").json
+    rest = callback_agent.get(f"{paths[0]}?limit=2&page_token={first['next_page_token']}").json
     reported: list[dict[str, Any]] = first["attempts"] + rest["attempts"]
     assert [(a["outcome"], a["status"], a["duration_ms"]) for a in reported] == [
         ("delivered", 200, 0),
@@ -72,49 +72,49 @@ def test_attempts_are_listed_newest_first_until_pruned(
 
 
 def test_attempts_of_another_agents_callback_return_404(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     other = world.agent("acme", "neighbour", verbs("main", "callback"))
     for unknown in (callback_id, unknown_id("cb"), "x"):
         assert problem(other.get(f"A/callbacks/{unknown}/attempts")) == (404, "not-found")
-    token = webhook_agent.get(f"A/callbacks/{callback_id}/attempts?page_token=x")
+    token = callback_agent.get(f"A/callbacks/{callback_id}/attempts?page_token=x")
     assert problem(token) == (400, "page-token-invalid")
 
 
 def test_callback_reports_circuit_state_and_suspension(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     scopes = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:events:publish")
     admin = administrator(world, "acme", "admin", *scopes)
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     decided(admin, callback_id, "approve")
     path = f"A/callbacks/{callback_id}"
-    assert webhook_agent.get(path).json["circuit"] == "closed"
-    assert webhook_agent.get(path).json["next_try_at"] is None
-    admin.publish(webhook_agent)
+    assert callback_agent.get(path).json["circuit"] == "closed"
+    assert callback_agent.get(path).json["next_try_at"] is None
+    admin.publish(callback_agent)
     fake_receiver.receiver.answering = lambda _: http(b"", status=500)
     run_relay_once(fake_receiver)
-    reported = webhook_agent.get(path).json
+    reported = callback_agent.get(path).json
     assert (reported["circuit"], reported["failures"]) == ("open", 1)
     assert reported["failing_since"] < reported["next_try_at"]
-    (created,) = admin.publish(webhook_agent)
+    (created,) = admin.publish(callback_agent)
     assert created["presence"]["mode"] != "callback"
     decided(admin, callback_id, "suspend")
-    reported = webhook_agent.get(path).json
+    reported = callback_agent.get(path).json
     assert reported["suspended_at"] is not None
     assert (reported["next_try_at"], reported["status_reason"]) == (None, "agreed")
     suspended = admin.get("admin/callbacks?status=suspended").json["callbacks"]
     assert [one["callback_id"] for one in suspended] == [callback_id]
     (event,) = [
-        e for e in webhook_agent.get("A/inbox").json["events"] if e["producer"]["kind"] == "server"
+        e for e in callback_agent.get("A/inbox").json["events"] if e["producer"]["kind"] == "server"
     ]
     assert event["payload"]["type"] == "callback_suspended"
     decided(admin, callback_id, "resume")
-    reported = webhook_agent.get(path).json
+    reported = callback_agent.get(path).json
     assert (reported["circuit"], reported["suspended_at"], reported["failures"]) == (
         "closed",
         None,
         0,
     )
-    assert admin.publish(webhook_agent)[0]["presence"]["mode"] == "callback"
+    assert admin.publish(callback_agent)[0]["presence"]["mode"] == "callback"

@@ -79,67 +79,67 @@ def challenge_response_body(sent: dict[str, Any], secret: str = SECRET) -> bytes
     ],
 )
 def test_only_a_correct_challenge_response_is_accepted(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, answering: Any, reason: str | None
+    fake_receiver: FakeReceiver, callback_agent: Caller, answering: Any, reason: str | None
 ) -> None:
     fake_receiver.receiver.answering = answering
-    resp = register(webhook_agent)
+    resp = register(callback_agent)
     assert resp.status_code == (201 if reason is None else 422)
     assert resp.json.get("reason") == reason
 
 
 def test_ch_04_response_to_an_earlier_challenge_fails(
-    fake_receiver: FakeReceiver, webhook_agent: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     fake_receiver.receiver.answering = lambda _: http(b"no")
-    callback_id = register(webhook_agent).json["callback_id"]
+    callback_id = register(callback_agent).json["callback_id"]
     earlier = fake_receiver.receiver.bodies[0]
     fake_receiver.receiver.answering = lambda _: http(challenge_response_body(earlier))
-    assert webhook_agent.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"
+    assert callback_agent.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"
 
 
 def test_ch_07_slow_response_is_unreachable(
-    fake_receiver: FakeReceiver, webhook_agent: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     """The timeout covers the whole call. The egress tests check it with a real socket."""
     fake_receiver.receiver.failing = FailureCause.TIMEOUT
-    resp = register(webhook_agent)
+    resp = register(callback_agent)
     assert (resp.status_code, resp.json["reason"]) == (422, "unreachable")
 
 
 def test_ch_09_other_tenants_secret_on_the_same_url_fails(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "hooked", verbs("main", "callback"))
     fake_receiver.receiver.answering = right(OTHER_TENANT_SECRET)
     assert register(rival, secret=OTHER_TENANT_SECRET).status_code == 201
-    assert register(webhook_agent).json["reason"] == "signature"
+    assert register(callback_agent).json["reason"] == "signature"
 
 
 def test_ch_10_only_the_challenge_is_sent_before_approval(
-    fake_receiver: FakeReceiver, webhook_agent: Caller, ci: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller, ci: Caller
 ) -> None:
-    ci.publish(webhook_agent)
-    registered(webhook_agent)
-    ci.publish(webhook_agent)
+    ci.publish(callback_agent)
+    registered(callback_agent)
+    ci.publish(callback_agent)
     assert [body["type"] for body in fake_receiver.receiver.bodies] == ["callback_challenge"]
 
 
 def test_ch_11_changed_url_is_unverified(
-    fake_receiver: FakeReceiver, webhook_agent: Caller
+    fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
-    callback_id = registered(webhook_agent)
+    callback_id = registered(callback_agent)
     fake_receiver.receiver.failing = FailureCause.CONNECT
     path = f"A/callbacks/{callback_id}"
     assert (
-        webhook_agent.call("PATCH", path, json={"url": "https://new.example.com/"}).status_code
+        callback_agent.call("PATCH", path, json={"url": "https://new.example.com/"}).status_code
         == 422
     )
-    current = webhook_agent.get(path).json
+    current = callback_agent.get(path).json
     assert (current["status"], current["challenged_at"]) == ("challenge_failed", None)
 
 
-def test_ch_12_invalid_certificate_is_unreachable(world: World, webhook_agent: Caller) -> None:
+def test_ch_12_invalid_certificate_is_unreachable(world: World, callback_agent: Caller) -> None:
     """The egress tests check which certificates are invalid."""
     call_out_to(world, Receiver(failing=FailureCause.TLS))
-    assert register(webhook_agent).json["reason"] == "unreachable"
+    assert register(callback_agent).json["reason"] == "unreachable"

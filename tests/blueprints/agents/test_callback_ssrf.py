@@ -58,14 +58,14 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
 
 
 @pytest.mark.slow
-def test_ssrf_cases_connect_only_to_allowed_addresses(world: World, webhook_agent: Caller) -> None:
+def test_ssrf_cases_connect_only_to_allowed_addresses(world: World, callback_agent: Caller) -> None:
     wrong = []
     world.app.extensions["restante"] = replace(world.state)
     for case in OTHERS:
         named = [] if case["verdict"] == "reject" else ["93.184.215.14"]
         if "resolves_to" not in case and "dns_error" not in case and named:
             case = {**case, "resolves_to": [named], "may_connect": named}  # noqa: PLW2901 - the same case
-        verdict, dialled = run_case(world, webhook_agent, case)
+        verdict, dialled = run_case(world, callback_agent, case)
         if verdict not in verdicts(case) or set(dialled) - set(case.get("may_connect", ())):
             wrong.append((case["id"], case["url"], verdict, dialled, case["reason"]))
     assert not wrong
@@ -73,7 +73,7 @@ def test_ssrf_cases_connect_only_to_allowed_addresses(world: World, webhook_agen
 
 
 def test_public_ip_literals_are_rejected_without_connecting(
-    world: World, webhook_agent: Caller
+    world: World, callback_agent: Caller
 ) -> None:
     for case in LITERALS:
-        assert run_case(world, webhook_agent, case) == ("reject", [])
+        assert run_case(world, callback_agent, case) == ("reject", [])

@@ -64,9 +64,7 @@ def test_only_admins_are_asked_to_approve_a_webhook(world: World) -> None:
     call_out_to(world)
     registered(world.agent("acme", "builder", verbs("main", "read", "claim", "callback")))
     assert list_items(world) == []
-    assert list_items(world, Role.TENANT_ADMIN) == [
-        ("Webhook callback pending approval", "builder")
-    ]
+    assert list_items(world, Role.TENANT_ADMIN) == [("Callback pending approval", "builder")]
 
 
 def test_outage_from_before_a_sleep_is_not_sent(world: World, alice: Caller, bob: Caller) -> None:

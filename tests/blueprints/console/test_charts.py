@@ -54,7 +54,7 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
             ]
             assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
             assert read_legend(browser, "failures") == [
-                *("Failed attempts 1", "Expired leases 0", "Webhook errors 0", "Quarantined 1")
+                *("Failed attempts 1", "Expired leases 0", "Callback errors 0", "Quarantined 1")
             ]
             assert sum(map(int, read_column(browser, "throughput", 0))) == 6
     for path in (f"/inboxes/{alice.id}/metrics", "/overview?project=other"):

@@ -1,4 +1,4 @@
-"""The console uses the glossary's terms, and the HTTP API's names appear only as code."""
+"""The console uses the glossary's terms."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from pathlib import Path
 from jinja2 import Environment
 
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
-API_NAMES = re.compile(r"(?i)\b(sources?|callbacks?|producers?|doorbell|members|a member)\b")
+OLD_NAMES = re.compile(
+    r"(?i)\b(?:doorbell|reachability|triage job|(?:in|out)bound webhook|"
+    r"(?:approve|reject|suspend|resume|view|review|new|no) webhook)"
+)
 
 
 def list_texts(template: str) -> Iterator[str]:
@@ -22,9 +25,9 @@ def list_texts(template: str) -> Iterator[str]:
     yield from (v for _, kind, v in tokens if kind == "string" and (" " in v or v[1].isupper()))
 
 
-def test_templates_do_not_use_api_names_as_terms() -> None:
+def test_templates_do_not_use_old_names() -> None:
     found = {
-        str(path): API_NAMES.findall("\n".join(list_texts(path.read_text(encoding="utf-8"))))
+        str(path): OLD_NAMES.findall("\n".join(list_texts(path.read_text(encoding="utf-8"))))
         for path in TEMPLATES.rglob("*.html")
     }
     assert found

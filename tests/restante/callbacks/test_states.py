@@ -65,9 +65,9 @@ def test_only_approve_and_resume_activate_a_callback() -> None:
 
 def test_invalid_transition_message_includes_a_remedy() -> None:
     assert explain_invalid_transition(CallbackStatus.REJECTED, CallbackTransition.APPROVE) == (
-        "The webhook cannot be approved, because its status is rejected. This action requires the "
-        "status pending_approval. To request approval again, the agent can change the webhook's "
-        "url, mode or projects, or register a new webhook."
+        "The callback cannot be approved, because its status is rejected. This action requires the "
+        "status pending_approval. To request approval again, the agent can change the callback's "
+        "url, mode or projects, or register a new callback."
     )
     refused = [
         (status, step)
@@ -77,6 +77,8 @@ def test_invalid_transition_message_includes_a_remedy() -> None:
     ]
     for status, step in refused:
         message = explain_invalid_transition(status, step)
-        assert re.match(rf"The webhook cannot be [a-z]+, because its status is {status}\.", message)
+        assert re.match(
+            rf"The callback cannot be [a-z]+, because its status is {status}\.", message
+        )
         assert re.fullmatch(r".* requires the status [a-z_]+( or [a-z_]+)*\. [A-Z].*\.", message)
         assert CallbackTransition.CHALLENGE_PASSED not in message

@@ -1,4 +1,4 @@
-/** The webhook receiver, tested with deliveries that the server code signed. */
+/** The callback receiver, tested with deliveries that the server code signed. */
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { readFile } from "node:fs/promises";

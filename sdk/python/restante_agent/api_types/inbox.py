@@ -33,7 +33,7 @@ class EventStatus(StrEnum):
 class Producer:
     """The publisher of an event, as verified by the server.
 
-    `kind` is `agent`, `service`, `source` (a webhook source), `member` or `server`.
+    `kind` is `agent`, `service`, `source`, `member` or `server`.
     """
 
     kind: str = ""

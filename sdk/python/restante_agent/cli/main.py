@@ -40,7 +40,7 @@ COMMANDS = {
     "stats": ("events:stats", "Show the inbox's event counts and sequence numbers."),
     "tail": ("events:tail", "Show the newest events without claiming them."),
     "wake": ("wake:wake", "Wake a harness such as Claude Code when an event arrives."),
-    "webhook": ("webhooks:webhook", "Have the server post this agent's events to a URL."),
+    "callback": ("callbacks:callback", "Have the server post this agent's events to a URL."),
     "webhook-serve": ("webhook_serve:webhook_serve", "Run a webhook receiver for development."),
     "whoami": ("auth:whoami", "Show which credentials the commands use."),
 }
@@ -51,7 +51,7 @@ SECTIONS = {
     "Set up this machine": ("service", "connect", "whoami", "logout"),
     "Inspect": ("stats", "agents", "receipt"),
     "Send and share work": ("schedule", "assignment", "room", "memory", "outbox"),
-    "Integrations": ("github-comment", "mcp", "wake", "webhook", "webhook-serve"),
+    "Integrations": ("github-comment", "mcp", "wake", "callback", "webhook-serve"),
     "Handle events manually": ("claim", "ack", "release", "reject", "renew"),
 }
 """The headings of the help, with their commands in order."""

@@ -41,7 +41,7 @@ _PREVIEW_WIDTH = 60
 PRESENCE_LABELS = {
     "stream": "connected",
     "poll": "polling",
-    "callback": "webhook",
+    "callback": "callback",
     "away": "offline",
     "people": "answered by people",
 }

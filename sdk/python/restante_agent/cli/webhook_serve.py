@@ -44,14 +44,14 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS
     "--secret-file",
     required=True,
     type=FILE_PATH,
-    help="File that contains the webhook's secret. During a rotation, list both secrets, one per "
+    help="File that contains the callback's secret. During a rotation, list both secrets, one per "
     "line and newest first. If the file does not exist, it is created with a new secret.",
 )
 @env_option(
     "--url",
     envvar="RESTANTE_URL",
     help="Base URL of the Restante server, whose public keys are used to verify deliveries. "
-    "Without this option, deliveries are verified only with the webhook's secret.",
+    "Without this option, deliveries are verified only with the callback's secret.",
 )
 @option_with_default("--host", default="127.0.0.1", help="IP address to listen on.")
 @option_with_default(
@@ -267,7 +267,7 @@ def _read_or_create_secrets(path: Path) -> list[str]:
             with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                 file.write(f"whsec_{b64encode(secrets.token_bytes(32)).decode()}\n")
             print_text(
-                f"Created {path}. Register the webhook with the secret in this file.", stderr=True
+                f"Created {path}. Register the callback with the secret in this file.", stderr=True
             )
         lines = [line for line in path.read_text("utf-8-sig").splitlines() if line]
     except (OSError, UnicodeDecodeError) as error:

@@ -27,7 +27,7 @@ def setup(world: World) -> ScopeSetup:
 def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Caller) -> None:
     assert "agent:main:claim" in setup.held()
     response = setup.sends(APPLY, "-agent:main:claim", "+agent:other:read")
-    assert response.location == f"/inboxes/{setup.agent.id}/grants?applied=yes"
+    assert response.location == f"/inboxes/{setup.agent.id}/grants"
     assert setup.held() == ["agent:main:publish", "agent:main:read", "agent:other:read"]
     bob.publish(setup.agent)
     assert setup.agent.post("A/inbox/claim", {}).status_code == 403
@@ -117,7 +117,7 @@ def test_only_adding_scopes_requires_recent_authentication(setup: ScopeSetup) ->
     assert setup.sends(PREVIEW, removal, addition).status_code == 200
     assert setup.sends(APPLY, removal, addition).headers["Location"].startswith("/sign-in/again")
     assert setup.held() == before
-    assert setup.sends(APPLY, removal).location.endswith("?applied=yes")
+    assert setup.sends(APPLY, removal).location.endswith("/grants")
     assert "agent:main:claim" not in setup.held()
 
 

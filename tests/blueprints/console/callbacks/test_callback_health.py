@@ -1,4 +1,4 @@
-"""Test a webhook's health line, its success rate and its alerts."""
+"""Test a callback's health line, its success rate and its alerts."""
 
 from __future__ import annotations
 
@@ -53,14 +53,14 @@ def test_health_follows_approval_failure_and_recovery(setup: CallbackSetup) -> N
     setup.admin.get("/callbacks?state=failing")
     assert "0% of the last 2 deliveries" in setup.admin.page.text
     setup.admin.get("/inboxes")
-    assert "classifier Webhook failing" in setup.admin.page.text
+    assert "classifier Callback failing" in setup.admin.page.text
 
     setup.respond_with(204)
     setup.world.pass_time(151)
     assert run_relay_once(setup.outside) == 1
     assert read_health_line(setup, callback_id).startswith("Healthy: last delivery succeeded")
     assert "33% of the last 3 deliveries" in setup.admin.page.text
-    assert "webhook" not in read_alerts(setup)
+    assert "callback" not in read_alerts(setup)
 
 
 def test_mixed_failures_name_only_the_latest_status(setup: CallbackSetup) -> None:
@@ -70,7 +70,7 @@ def test_mixed_failures_name_only_the_latest_status(setup: CallbackSetup) -> Non
     assert read_health_line(setup, callback_id).startswith(expected)
 
 
-def test_resumed_webhook_is_not_healthy_until_it_delivers(setup: CallbackSetup) -> None:
+def test_resumed_callback_is_not_healthy_until_it_delivers(setup: CallbackSetup) -> None:
     callback_id = setup.approve_new()
     add_attempts(setup.world, callback_id, 204, 502)
     setup.does(callback_id, "suspend", why="Maintenance")
@@ -83,12 +83,12 @@ def test_failed_challenge_needs_attention_and_hides_its_cause(setup: CallbackSet
     setup.outside.receiver.failing = FailureCause.TLS
     callback_id = register(setup.agent).json["callback_id"]
     assert read_health_line(setup, callback_id) == "Challenge failed: the request got no response."
-    assert "The webhook callback of classifier failed its challenge" in read_alerts(setup)
+    assert "The callback of classifier failed its challenge" in read_alerts(setup)
     assert "restante egress check --connect https://hooks.example.com " in setup.page(callback_id)
     assert setup.row(callback_id).challenge_cause is None
 
 
-def test_challenge_cause_of_an_approved_webhook_is_shown_only_to_admins(
+def test_challenge_cause_of_an_approved_callback_is_shown_only_to_admins(
     setup: CallbackSetup,
 ) -> None:
     callback_id = setup.approve_new()

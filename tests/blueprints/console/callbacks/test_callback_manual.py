@@ -91,7 +91,7 @@ def test_submitting_the_test_form_twice_sends_one_request(setup: CallbackSetup) 
     assert [body["type"] for body in setup.outside.receiver.bodies[1:]] == ["callback_test"]
 
 
-def test_unapproved_webhooks_and_operators_cannot_test_or_retry(setup: CallbackSetup) -> None:
+def test_unapproved_callbacks_and_operators_cannot_test_or_retry(setup: CallbackSetup) -> None:
     callback_id = registered(setup.agent)
     member = signed_in(setup.world, email="operator@example.com")
     for step in ("test", "retry"):
@@ -101,7 +101,7 @@ def test_unapproved_webhooks_and_operators_cannot_test_or_retry(setup: CallbackS
     assert len(setup.outside.receiver.addresses) == 1, "only the challenge connected"
 
 
-def test_test_delivery_is_not_sent_if_the_webhook_is_rejected_meanwhile(
+def test_test_delivery_is_not_sent_if_the_callback_is_rejected_meanwhile(
     setup: CallbackSetup,
 ) -> None:
     callback_id = setup.approve_new()
@@ -112,10 +112,10 @@ def test_test_delivery_is_not_sent_if_the_webhook_is_rejected_meanwhile(
 
 
 @pytest.mark.parametrize("status", [502, 422])
-def test_retry_now_ends_the_backoff_of_the_webhook_and_the_event(
+def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
     setup: CallbackSetup, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The random backoffs of the webhook and of the event can otherwise be zero.
+    # The random backoffs of the callback and of the event can otherwise be zero.
     monkeypatch.setattr("random.uniform", max)
     monkeypatch.setattr("random.random", lambda: 1.0)
     callback_id = setup.approve_new()

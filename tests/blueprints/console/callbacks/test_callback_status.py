@@ -23,7 +23,7 @@ def test_reject_needs_confirmation_and_warns_it_is_final(setup: CallbackSetup) -
     assert "open" not in more.attributes
     assert more.one("summary").text == "Reject…"
     assert "You cannot undo this." in more.text
-    assert more.buttons() == ["Reject webhook"]
+    assert more.buttons() == ["Reject callback"]
     assert "Reject" not in setup.admin.page.buttons()
 
 
@@ -48,7 +48,7 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     setup.does(callback_id, "approve")
     world.agent("acme", "bob", verbs("main", "publish")).publish(setup.agent)
     setup.admin.get(f"/inboxes/{setup.agent.id}")
-    assert setup.admin.page.one("h1").text.split() == ["classifier", "Webhook"]
+    assert setup.admin.page.one("h1").text.split() == ["classifier", "Callback"]
     setup.admin.get("/inboxes?state=away")
     assert "classifier" not in setup.admin.page.one("main").text
     monkeypatch.setattr("restante.reporting.alerts.LONG_WAIT", timedelta(0))

@@ -58,7 +58,7 @@ def test_pending_callbacks_are_listed_first_and_counted_in_nav(setup: CallbackSe
         "h0.example.com/in"
     ]
     setup.admin.get("/callbacks?state=suspended")
-    assert "No webhooks are suspended" in setup.admin.page.text
+    assert "No callbacks are suspended" in setup.admin.page.text
     assert setup.admin.get("/callbacks?page=forged").status_code == 404
     setup.does(second, "reject")
     setup.does(third, "reject")
@@ -84,7 +84,7 @@ def test_detail_shows_challenge_result_and_effect_of_approval(setup: CallbackSet
         assert expected in text.replace("\N{NO-BREAK SPACE}", " "), expected
     assert "8.8.8.8" not in setup.admin.answer.text
     assert not re.search(r"\b\d{1,3}(\.\d{1,3}){3}\b", setup.admin.page.one("main").text)
-    assert setup.admin.page.buttons().count("Approve webhook") == 1
+    assert setup.admin.page.buttons().count("Approve callback") == 1
     setup.admin.get("/callbacks")
     assert not {"pending_approval", "challenge_failed"} & set(setup.admin.page.text.split())
 
@@ -124,16 +124,16 @@ def test_overview_reports_pending_and_suspended_callbacks(setup: CallbackSetup) 
         needs = browser.page.all("ol", **{"class": "alerts"})
         lines = [line for found in needs for line in found.all("li")]
         steps = {line.one("strong").text: line.all("a")[-1].attributes["href"] for line in lines}
-        return {words: leads for words, leads in steps.items() if "webhook" in words}
+        return {words: leads for words, leads in steps.items() if "callback" in words}
 
     suspended = "/callbacks?state=suspended"
-    assert told() == {"1 webhook callback is pending approval": "/callbacks?state=pending_approval"}
+    assert told() == {"1 callback is pending approval": "/callbacks?state=pending_approval"}
     asks = browser.page.one("ol", **{"class": "alerts"}).text
     assert "hooks.example.com for " in asks, "the alert names the agent and the host"
     assert "Oldest: " in asks
     for step, then in (
         ("approve", {}),
-        ("suspend", {"1 webhook callback is suspended": suspended}),
+        ("suspend", {"1 callback is suspended": suspended}),
     ):
         setup.page(callback_id)
         setup.does(callback_id, step)
@@ -268,7 +268,7 @@ def test_decisions_require_recent_authentication(setup: CallbackSetup) -> None:
     token = setup.admin.token()
     setup.world.pass_time(601)
     setup.page(callback_id)
-    assert "Approve webhook" in setup.admin.page.buttons()
+    assert "Approve callback" in setup.admin.page.buttons()
     for step in ("approve", "resume", "challenge", "secret"):
         response = setup.admin.post(
             f"/callbacks/{callback_id}/{step}", {"csrf": token, "why": "agreed"}
@@ -291,7 +291,7 @@ def test_wu_038_member_can_view_but_not_change_callbacks(setup: CallbackSetup) -
     callback_id = registered(setup.agent)
     other = signed_in(setup.world, email="o@example.com")
     other.get(f"/callbacks/{callback_id}")
-    assert "Only a tenant admin can manage this webhook." in other.page.text
+    assert "Only a tenant admin can manage this callback." in other.page.text
     assert not [f for f in other.page.all("form") if callback_id in f.attributes.get("action", "")]
     form = {"csrf": other.token(), "why": "agreed"}
     for step in STEPS:
@@ -310,7 +310,7 @@ def test_wu_039_callbacks_of_other_tenants_return_404(setup: CallbackSetup) -> N
         for step in STEPS:
             assert rival.post(f"/callbacks/{callback_id}/{step}", form).status_code == 404, step
     rival.get("/callbacks")
-    assert "No webhooks yet" in rival.page.text
+    assert "No callbacks yet" in rival.page.text
     assert len(setup.outside.receiver.requests) == sent
     secrets = select(CallbackSecret.secret_id)
     found = setup.world.state.database.run(lambda s: s.execute(secrets).all())

@@ -45,7 +45,7 @@ def test_removal_page_counts_what_is_affected(
         "Credentials to revoke": "1",
         "Scopes to revoke": "4",
         "Streams to close": "\u2013",
-        "Webhooks to stop": "\u2013",
+        "Callbacks to stop": "\u2013",
     }
     assert "Pending or scheduled events. These are cancelled." in admin.page.text
     assert "Each moves to its next candidate" in admin.page.text

@@ -112,7 +112,7 @@ def test_selected_agents_are_paused_and_resumed(world: World, alice: Caller, bob
     assert admin.post("/inboxes/pause", form | {"agent": [alice.id, rival.id]}).status_code == 404
     assert ("agent.pause", "done") not in actions(world)
     admin.post("/inboxes/pause?name=a", form)
-    assert admin.answer.headers["Location"] == "/inboxes?name=a&paused=2"
+    assert admin.answer.headers["Location"] == "/inboxes?name=a"
     admin.follow()
     assert ("Paused 2 inboxes." in admin.page.text, alice.claim()) == (True, [])
     admin.post("/inboxes/resume", form)

@@ -110,7 +110,7 @@ def test_restored_scope_changes_are_previewed_again(
     assert stale_browser.answer.status_code == 200
     assert stale_browser.page.form("/scopes/apply")["why"] == "reads along"
     stale_browser.send("/scopes/apply")
-    assert stale_browser.answer.headers["Location"] == f"/inboxes/{agent.id}/grants?applied=yes"
+    assert stale_browser.answer.headers["Location"] == f"/inboxes/{agent.id}/grants"
 
 
 @pytest.mark.parametrize(

@@ -164,7 +164,7 @@ def test_closed_questions_are_not_listed_and_cannot_be_answered(
         )
     assert list_ids(person) == [head]
     reply(person, head)
-    assert person.follow().headers["Location"] == f"/questions/{blocked}?answered={head}"
+    assert person.follow().headers["Location"] == f"/questions/{blocked}"
     assert "You accepted the" in person.follow().text
     world.pass_time(60)
     assert list_ids(person) == [blocked, scheduled]

@@ -76,7 +76,7 @@ def test_invalid_field_is_explained_and_the_input_is_kept(
     assert admin.send(NEW, **{"scheme": "github", **FIELDS, field: text}).status_code == 422
     assert message in admin.page.one("p", id=f"error-{field}").text
     assert admin.page.form(NEW)["recipients"] == (text if field == "recipients" else "alice")
-    assert "No webhook sources yet" in admin.get("/sources").text
+    assert "No sources yet" in admin.get("/sources").text
 
 
 def test_settings_forms_survive_reauthentication(world: World, alice: Caller) -> None:
@@ -137,9 +137,9 @@ def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Ca
     deliver(world, first, secret="forged")
     world.pass_time(REFUSAL_WINDOW.total_seconds() / 2)
     deliver(world, second, secret="forged")
-    assert list_alerts() == ["2 webhook sources refused deliveries"]
+    assert list_alerts() == ["2 sources refused deliveries"]
     world.pass_time(REFUSAL_WINDOW.total_seconds() / 2 + 1)
-    assert list_alerts() == ["Webhook source “b” refused deliveries"]
+    assert list_alerts() == ["Source “b” refused deliveries"]
 
 
 def test_edit_keeps_other_changes_and_reports_conflicts(
@@ -179,12 +179,12 @@ def test_event_links_to_its_source_until_the_source_is_deleted(
     path, event = f"/sources/{source_id}", deliver(world, source_id).json["event_ids"][0]
     assert admin.get(f"/search?q={source_id}").headers["Location"] == path
     admin.get(f"/events/{event}")
-    assert admin.page.one("a", href=path).text == "webhook source"
+    assert admin.page.one("a", href=path).text == "source"
     admin.get(f"{path}/delete")
     assert admin.send(f"{path}/delete").headers["Location"] == "/sources"
     assert deliver(world, source_id).status_code == 404
     admin.get(f"/events/{event}")
-    assert "hub (webhook source)" in admin.page.text
+    assert "hub (source)" in admin.page.text
     assert not admin.page.all("a", href=path)
 
 

@@ -249,7 +249,7 @@ def test_callback_name_is_resolved_only_in_its_tenant(world: World) -> None:
     browser = signed_in(world)
     browser.get("/audit?action=callback.register")
     cells = [cell.text for cell in browser.page.one("tbody").all("td")]
-    assert cells[2] == "webhook of planner"
+    assert cells[2] == "callback of planner"
     world.tenant("rival", "main")
     names = world.state.database.run(
         lambda s: display_names(s, world.tenants["rival"], [callback_id])

@@ -164,11 +164,11 @@ def test_settings_are_validated_and_saved(world: World, admin: Browser) -> None:
         "allowed_origins": "https://b.example.com\r\nhttps://a.example.com",
         "redacted_paths": "/lines/*/price\r\n\r\n /customer/iban",
     }
-    assert admin.post("/settings", form).headers["Location"] == "/settings?set=yes"
+    assert admin.post("/settings", form).headers["Location"] == "/settings"
     entry = audit_entries(world)[-1]
     assert entry.action == "tenant.update"
     assert "require_signatures true" in entry.reason
-    admin.get("/settings?set=yes")
+    admin.get("/settings")
     now = admin.page.form("/settings")
     assert now["max_pending"] == "50000"
     assert now["allowed_origins"] == "https://a.example.com\nhttps://b.example.com"

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from restante_agent.protocol.calls.assignments import AssignmentCalls
+from restante_agent.protocol.calls.callbacks import CallbackCalls
 from restante_agent.protocol.calls.inbox import InboxCalls
 from restante_agent.protocol.calls.leases import LeaseCalls
 from restante_agent.protocol.calls.memory import MemoryCalls
 from restante_agent.protocol.calls.publishing import PublishingCalls
 from restante_agent.protocol.calls.rooms import RoomCalls
 from restante_agent.protocol.calls.schedules import ScheduleCalls
-from restante_agent.protocol.calls.webhooks import WebhookCalls
 
 
 class Calls(
@@ -20,6 +20,6 @@ class Calls(
     AssignmentCalls,
     RoomCalls,
     ScheduleCalls,
-    WebhookCalls,
+    CallbackCalls,
 ):
     """Builds the `Call` for each endpoint. The docstrings describe the clients' methods."""

@@ -1,4 +1,4 @@
-"""The `webhook` commands."""
+"""The `callback` commands."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ project_option = click.option(
 
 
 @click.group(cls=SuggestingGroup)
-def webhook() -> None:
+def callback() -> None:
     """Have the server post this agent's events to a URL."""
 
 
-@webhook.command("register")
+@callback.command("register")
 @pass_connection
 @json_option
 @click.argument("endpoint")
@@ -48,50 +48,50 @@ def webhook() -> None:
     default="deliver",
     help="Whether to post the events, or only a notification that events are available.",
 )
-def register_webhook(
+def register_callback(
     connection: Connection,
     endpoint: str,
     projects: tuple[str, ...],
     signing_secret_file: TextIO,
     mode: str,
 ) -> None:
-    """Register a webhook. A tenant admin must then approve it.
+    """Register a callback. A tenant admin must then approve it.
 
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
     """
     secret = signing_secret_file.readline().strip()
     with connection.client() as client:
-        created = client.register_webhook(endpoint, secret, projects=projects, mode=mode)
+        created = client.register_callback(endpoint, secret, projects=projects, mode=mode)
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
 
 
-@webhook.command("list")
+@callback.command("list")
 @pass_connection
 @json_option
 @project_option
-def list_webhooks(connection: Connection, project: str) -> None:
-    """List the agent's webhooks."""
+def list_callbacks(connection: Connection, project: str) -> None:
+    """List the agent's callbacks."""
     with connection.client() as client:
-        found = client.webhooks(project=project)
+        found = client.callbacks(project=project)
     if found and not connection.as_json:
         rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
-        print_table(["webhook", "status", "mode", "url"], rows)
+        print_table(["callback", "status", "mode", "url"], rows)
     else:
         listing = {"callbacks": [item.raw for item in found], "next_page_token": None}
-        connection.print_result(listing, "No webhooks.")
+        connection.print_result(listing, "No callbacks.")
 
 
-@webhook.command("remove")
+@callback.command("remove")
 @pass_connection
 @json_option
-@click.argument("webhook_id")
+@click.argument("callback_id")
 @project_option
-def remove_webhook(connection: Connection, webhook_id: str, project: str) -> None:
-    """Remove a webhook. The agent's events stay in its inbox."""
+def remove_callback(connection: Connection, callback_id: str, project: str) -> None:
+    """Remove a callback. The agent's events stay in its inbox."""
     with connection.client() as client:
-        client.remove_webhook(webhook_id, project=project)
+        client.remove_callback(callback_id, project=project)
     connection.print_result(
-        {"callback_id": webhook_id, "status": "removed"}, f"Removed {webhook_id}."
+        {"callback_id": callback_id, "status": "removed"}, f"Removed {callback_id}."
     )

@@ -1,4 +1,4 @@
-"""Webhooks, through which the server calls an agent."""
+"""Callbacks, through which the server calls an agent."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Webhook:
+class Callback:
     """A URL to which the server posts an agent's events. The API calls it a callback.
 
     Attributes:
         projects: The projects that it covers. None means all in which the agent may register one.
-        status: Only an `active` webhook receives deliveries. A new one is `pending_approval`.
+        status: Only an `active` callback receives deliveries. A new one is `pending_approval`.
 
     """
 
@@ -27,7 +27,7 @@ class Webhook:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RemovedWebhook:
-    """A webhook that no longer exists."""
+class RemovedCallback:
+    """A callback that no longer exists."""
 
     callback_id: str

@@ -1,11 +1,11 @@
-"""Register, list and remove webhooks."""
+"""Register, list and remove callbacks."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
 
-from restante_agent.api_types.webhooks import RemovedWebhook, Webhook
+from restante_agent.api_types.callbacks import Callback, RemovedCallback
 from restante_agent.errors import NotFound
 from restante_agent.messages import Request
 from restante_agent.protocol.calls.base import Call, CallBuilder, build_parser, list_all
@@ -18,10 +18,10 @@ from restante_agent.protocol.calls.requests import (
 )
 
 
-class WebhookCalls(CallBuilder):
-    """The calls for webhooks."""
+class CallbackCalls(CallBuilder):
+    """The calls for callbacks."""
 
-    def register_webhook(
+    def register_callback(
         self,
         url: str,
         secret: str,
@@ -30,8 +30,8 @@ class WebhookCalls(CallBuilder):
         mode: str = "deliver",
         max_in_flight: int | None = None,
         idempotency_key: str | None = None,
-    ) -> Call[Webhook]:
-        """Register a webhook. It receives events after a tenant admin has approved it.
+    ) -> Call[Callback]:
+        """Register a callback. It receives events after a tenant admin has approved it.
 
         Args:
             url: The HTTPS URL. It must already be running, because the server sends a challenge.
@@ -39,7 +39,7 @@ class WebhookCalls(CallBuilder):
             projects: The projects to cover. The agent needs the callback scope in each.
             mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
             max_in_flight: The maximum number of deliveries in progress at once.
-            idempotency_key: A repeat with the same key returns the first webhook.
+            idempotency_key: A repeat with the same key returns the first callback.
 
         Raises:
             ApiError: The URL is not allowed, or the endpoint failed the challenge.
@@ -50,20 +50,20 @@ class WebhookCalls(CallBuilder):
             url=url, secret=secret, mode=mode, projects=slugs, max_in_flight=max_in_flight
         )
         request = build_create(self._path("callbacks"), body, idempotency_key)
-        return Call(_with_callback_scope(request, *slugs), build_parser(Webhook))
+        return Call(_with_callback_scope(request, *slugs), build_parser(Callback))
 
-    def webhooks(self, *, project: str) -> Call[tuple[Webhook, ...]]:
-        """Return the agent's webhooks. `project` is any in which it has the callback scope."""
+    def callbacks(self, *, project: str) -> Call[tuple[Callback, ...]]:
+        """Return the agent's callbacks. `project` is any in which it has the callback scope."""
         request = _with_callback_scope(build_get(self._path("callbacks")), project)
-        return list_all(request, "callbacks", Webhook)
+        return list_all(request, "callbacks", Callback)
 
-    def remove_webhook(self, callback_id: str, *, project: str) -> Call[RemovedWebhook]:
-        """Remove a webhook, or raise NotFound. `project` is as for `webhooks`."""
+    def remove_callback(self, callback_id: str, *, project: str) -> Call[RemovedCallback]:
+        """Remove a callback, or raise NotFound. `project` is as for `callbacks`."""
         path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
-        removed = RemovedWebhook(callback_id=callback_id)
+        removed = RemovedCallback(callback_id=callback_id)
         return Call(
             _with_callback_scope(Request(method="DELETE", path=path), project),
-            build_parser(RemovedWebhook),
+            build_parser(RemovedCallback),
             recover=lambda error: removed if isinstance(error, NotFound) else None,
         )
 

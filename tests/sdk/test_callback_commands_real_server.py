@@ -1,4 +1,4 @@
-"""The `webhook` commands against a real server whose tenant requires signed requests."""
+"""The `callback` commands against a real server whose tenant requires signed requests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.sdk.real_server import PROJECT, Account, Server
 pytestmark = pytest.mark.slow
 
 
-def test_webhook_with_a_failed_challenge_is_listed_and_removed(
+def test_callback_with_a_failed_challenge_is_listed_and_removed(
     real_server: Server, tmp_path: Path
 ) -> None:
     command = real_server.command
@@ -27,16 +27,16 @@ def test_webhook_with_a_failed_challenge_is_listed_and_removed(
     secret_file.write_text("s" * 32 + "\n")
 
     def run(*arguments: str, code: int = 0) -> str:
-        command = ["webhook", *arguments, "--project", PROJECT]
+        command = ["callback", *arguments, "--project", PROJECT]
         done = CliRunner().invoke(main, command, env=account.environment(tmp_path))
         assert done.exit_code == code, done.output
         return done.output
 
-    # The host does not exist, so the server saves the webhook and reports the failed challenge.
+    # The host does not exist, so the server saves the callback and reports the failed challenge.
     url = "https://unknown-host.example.com/hook"
     assert "challenge" in run("register", url, "--signing-secret-file", str(secret_file), code=3)
     (found,) = json.loads(run("list", "--json"))["callbacks"]
     assert (found["url"], found["mode"], found["projects"]) == (url, "deliver", [PROJECT])
     assert "challenge_failed" in run("list")
     assert run("remove", found["callback_id"]) == f"Removed {found['callback_id']}.\n"
-    assert run("list") == "No webhooks.\n"
+    assert run("list") == "No callbacks.\n"
