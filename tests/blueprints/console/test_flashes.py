@@ -20,7 +20,7 @@ def save_settings(admin: Browser) -> None:
 def test_message_appears_once_and_survives_a_poll(admin: Browser) -> None:
     save_settings(admin)
     assert "HttpOnly; Path=/; SameSite=Lax" in admin.answer.headers["Set-Cookie"]
-    assert SAVED not in admin.get("/inboxes", **{"HX-Request": "true", "HX-Trigger": "poll"}).text
+    assert SAVED not in admin.get("/inboxes", headers={"HX-Request": "true", "HX-Trigger": "poll"}).text
     assert SAVED in admin.get("/settings").text
     assert SAVED not in admin.get("/settings").text
 

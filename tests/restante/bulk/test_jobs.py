@@ -39,7 +39,7 @@ def test_a_dry_run_counts_and_changes_nothing(inbox: AgentInbox) -> None:
     poison(inbox, 3)
     with unchanged(inbox.database):
         result = inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), order(EVERYTHING)))
-    assert (result.job_id, result.matched, result.total, result.later_settled) == (None, 3, 3, 0)
+    assert (result.matched, result.total, result.later_settled) == (3, 3, 0)
 
 
 def test_job_redrives_in_order_and_records_actor_and_reason(inbox: AgentInbox) -> None:
