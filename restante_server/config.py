@@ -34,7 +34,6 @@ from pydantic_settings import (
 
 from restante.accounts.origins import parse_origins
 from restante.accounts.tenants import MAX_PENDING
-from restante.auth.login import oidc_settings
 from restante.context import SessionTimeouts
 from restante.egress.connection import create_tls_context, parse_proxy
 from restante.egress.policy import (
@@ -44,6 +43,7 @@ from restante.egress.policy import (
     parse_own_hosts,
     parse_ports,
 )
+from restante.members import oidc_settings
 from restante.operations.instance_dir import (
     SECRET_FILE,
     InstanceError,

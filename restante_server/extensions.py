@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from flask import Flask, Request, current_app, has_request_context
-from flask.sessions import NullSession, SessionInterface
+from flask.sessions import SecureCookieSession, SessionInterface, SessionMixin
 from flask_htmx import HTMX
 from flask_login import LoginManager, current_user
 from flask_migrate import Migrate
@@ -29,12 +29,9 @@ from restante.accounts.origins import AllowedOrigins
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.authenticator import Authenticator
 from restante.auth.denials import DenialRecorder
-from restante.auth.login.oidc_client import OidcProvider
-from restante.auth.login.oidc_flow import OidcFlow
-from restante.auth.login.relying_party import RelyingParty
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
-from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
+from restante.auth.server_keys import ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
 from restante.callbacks.challenger import Challenger
@@ -51,7 +48,11 @@ from restante.egress.connection import (
 from restante.inbox.publishing.presence import PresenceCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
+from restante.members.oidc_client import OidcProvider
+from restante.members.oidc_flow import OidcFlow
+from restante.members.relying_party import RelyingParty
 from restante.models import Model
+from restante.models.auth import KeyPurpose
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.waiting import WaitingRequests
@@ -262,12 +263,13 @@ def _install_database(app: Flask, settings: Settings) -> None:
 
 
 class _NoCookieSession(SessionInterface):
-    """Gives all requests the same empty, read-only Flask session."""
+    """Gives each request an empty Flask session, which is never sent to the browser."""
 
-    _session = NullSession()
+    def open_session(self, app: Flask, request: Request) -> SessionMixin:
+        return SecureCookieSession()
 
-    def open_session(self, app: Flask, request: Request) -> NullSession:
-        return self._session
+    def save_session(self, *_args: Any, **_options: Any) -> None:
+        """Discard the session."""
 
 
 def _install_console_extensions(app: Flask) -> None:
@@ -275,8 +277,8 @@ def _install_console_extensions(app: Flask) -> None:
     # `remember_token` cookie that another application on the same host may have set.
     app.config.update(REMEMBER_COOKIE_NAME=None, SESSION_PROTECTION=None)
     app.session_interface = _NoCookieSession()
-    # `init_app` would also add a hook for that cookie to every response, including the API's.
-    app.login_manager = login_manager  # type: ignore[attr-defined]  # Flask-Login looks for it here.
+    login_manager.init_app(app, add_context_processor=False)
+    # Unlike a context variable, a global is also visible in imported macros.
     app.jinja_env.globals["current_user"] = current_user
     htmx.init_app(app)
 

@@ -15,9 +15,8 @@ from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.clients import ClientStatus, set_status
+from restante.accounts.admin import AdminCaller
 from restante.accounts.enrollment import add_client_secret
-from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.ids import Prefix, decode_id, new_id
 from restante.inbox import cancel, retention, timers
@@ -37,9 +36,10 @@ from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
 from restante.lifecycle import State
-from restante.models.accounts import Client, GrantedScope
+from restante.models.accounts import Client, ClientStatus, GrantedScope, PrincipalKind, Project
 from restante.models.inbox import Inbox, InboxEvent, ScheduledEvent
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.operations.offboarding import set_status
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.quarantine import redrive
 from restante.storage.clock import database_now
@@ -81,7 +81,7 @@ class Tenant:
 
     database: Database
     id: bytes
-    projects: dict[str, Project]
+    projects: dict[str, CachedProject]
     service: Principal
 
     @property
@@ -112,14 +112,14 @@ class Tenant:
 def make_tenant(database: Database, *slugs: str, on_quarantine: str = "skip") -> Tenant:
     """Create a tenant with the given projects (default: `p` and `q`)."""
     tenant_id, slugs = new_id(), slugs or ("p", "q")
-    projects = {s: Project(new_id(), s) for s in slugs}
+    projects = {s: CachedProject(new_id(), s) for s in slugs}
 
     def work(session: Session) -> None:
         now, connection = database_now(session), session.connection()
         row = {"tenant_id": tenant_id, "name": tenant_id.hex(), "created_at": now}
         connection.execute(insert(models.accounts.Tenant), row | {"require_signatures": False})
         connection.execute(
-            insert(models.accounts.Project),
+            insert(Project),
             [
                 {
                     "project_id": p.id,

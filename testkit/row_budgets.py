@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.inbox import retention, timers
 from restante.inbox.cancel import cancel_for_removal
@@ -26,7 +26,7 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_last_claim, load_stats
 from restante.lifecycle import Status
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
 from restante.reporting.inbox_events import (

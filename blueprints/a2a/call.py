@@ -16,7 +16,8 @@ from blueprints.api_common.json_rpc import Message
 from restante.a2a.agents import Channel, open_channel
 from restante.a2a.errors import A2AError
 from restante.auth.authenticator import Caller
-from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
+from restante.models.accounts import AgentProtocol
+from restante.permissions.principal import ProtocolDisabled
 from restante_server.extensions import AppState
 
 T = TypeVar("T")

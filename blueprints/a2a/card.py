@@ -13,10 +13,11 @@ from blueprints.api_common.auth import public, requires
 from blueprints.oauth.authorization_code import PATH as AUTHORIZATION_PATH
 from blueprints.oauth.server import TOKEN_PATH
 from restante import __version__
-from restante.a2a.agents import A2AAgent, find_agent
-from restante.auth.audiences import Audience
+from restante.a2a.agents import get_agent
 from restante.ids import Prefix, encode_id
-from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
+from restante.models.accounts import AgentProtocol, Client
+from restante.models.auth import Audience
+from restante.permissions.principal import ProtocolDisabled
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a_card", __name__)
@@ -33,8 +34,8 @@ MEDIA_TYPES = ["text/plain", "application/json"]
 def get_agent_card(agent_id: str) -> Response:
     """Return the card, or 304 if the client's copy is current."""
     state = app_state()
-    agent = state.database.run(lambda session: find_agent(session, agent_id))
-    if AgentProtocol.A2A not in agent.protocols:
+    agent = state.database.run(lambda session: get_agent(session, agent_id))
+    if AgentProtocol.A2A not in agent.tenant.protocols:
         raise ProtocolDisabled
     card = build_card(agent, state.settings.public_url)
     # The JavaScript client of 1.0 names its version, and misreads a card that has fields of 0.3.
@@ -49,7 +50,7 @@ def get_agent_card(agent_id: str) -> Response:
     return response
 
 
-def build_card(agent: A2AAgent, public_url: str) -> dict[str, Any]:
+def build_card(agent: Client, public_url: str) -> dict[str, Any]:
     """Build an agent's card. Each capability becomes a skill."""
     resource = Audience.A2A.build_url(public_url)
     description = agent.description or f"The agent {agent.name}."

@@ -23,9 +23,9 @@ from blueprints.api_common.auth import PUBLISH_ACCESS, requires
 from blueprints.api_common.call import LATENCY_START_KEY, ApiResponse
 from blueprints.api_common.problems import UnsupportedMediaType
 from blueprints.api_common.protocol_auth import authenticate
-from restante.a2a.agents import find_agent, open_channel
+from restante.a2a.agents import get_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
-from restante.permissions.protocols import AgentProtocol
+from restante.models.accounts import AgentProtocol
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a", __name__)
@@ -48,7 +48,7 @@ def serve_a2a(agent_id: str) -> Response:
         json_rpc.check_origin(request)
         if "Authorization" not in request.headers:
             # Do not ask a client to log in for an agent that it could not call afterwards.
-            state.database.run(lambda session: find_agent(session, agent_id))
+            state.database.run(lambda session: get_agent(session, agent_id))
         call = authenticate(request, AgentProtocol.A2A)
         state.rate_limiter.acquire(call.principal.id)
         state.database.run(lambda session: open_channel(session, call.principal, agent_id))

@@ -26,13 +26,14 @@ from restante.accounts.agents import (
     add_agent,
 )
 from restante.accounts.agents import pause_agent as set_agent_paused
-from restante.accounts.clients import Client, ClientStatus, list_clients, read_client, set_status
+from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
-from restante.accounts.members import MAX_EMAIL_LENGTH
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.accounts.tenants import MAX_PENDING
 from restante.errors import LimitReached
-from restante.permissions.principal import PrincipalKind
+from restante.members.accounts import MAX_EMAIL_LENGTH
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
 from restante.storage.pagination import Page

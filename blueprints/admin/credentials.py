@@ -15,7 +15,6 @@ from blueprints.api_common.fields import ListQuery, RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key, run_once
 from restante.auth.credentials import (
     MAX_PUBLIC_KEYS,
-    Credential,
     add_key,
     add_secret,
     list_credentials,
@@ -23,7 +22,8 @@ from restante.auth.credentials import (
     revoke_credential,
 )
 from restante.errors import TooManyKeys, ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.models.auth import Credential
 from restante.permissions.roles import Permission
 
 router = Router(admin, tag="Credentials")
@@ -156,8 +156,8 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
         session: Session, call: ApiRequest, body: CreateCredentialRequest
     ) -> CreateCredentialResponse:
         public_id = call.path[id_parameter]
-        credential = _create_credential(session, call, kind, public_id, body)
-        return CreateCredentialResponse.of(credential, client_id=public_id)
+        credential, secret = _create_credential(session, call, kind, public_id, body)
+        return CreateCredentialResponse.of(credential, client_id=public_id, secret=secret)
 
     @router.delete(
         f"{prefix}/credentials/<credential_id>",
@@ -182,7 +182,7 @@ def _create_credential(
     kind: PrincipalKind,
     public_id: str,
     body: CreateCredentialRequest,
-) -> Credential:
+) -> tuple[Credential, str | None]:
     caller = call.admin
     if body.type == "client_secret":
         reject_idempotency_key(call)
@@ -195,7 +195,7 @@ def _create_credential(
     credential_id = run_once(
         session, call, lambda: add_key(session, caller, kind, public_id, public_jwk=jwk).public_id
     )
-    return read_credential(session, caller, kind, public_id, credential_id)
+    return read_credential(session, caller, kind, public_id, credential_id), None
 
 
 _register_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", schemas.AGENT_ID)

@@ -22,7 +22,7 @@ from blueprints.api_common.responses import (
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
 from restante.errors import LimitReached
-from restante.permissions.principal import DEFAULT_MAX_HOPS
+from restante.models.accounts import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
 
 router = Router(admin, tag="Projects")

@@ -21,11 +21,12 @@ from blueprints.api_common.responses import (
     ResponseModel,
     UtcTimestamp,
 )
-from restante.accounts.clients import ClientStatus, read_client, set_status
+from restante.accounts.clients import read_client
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
 from restante.errors import LimitReached
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 
 router = Router(admin, tag="Services")

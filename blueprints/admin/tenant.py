@@ -11,7 +11,7 @@ from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import JSON_INT, RequestModel
-from blueprints.api_common.responses import ResponseModel
+from blueprints.api_common.responses import PublicId, ResponseModel
 from restante.accounts.origins import MAX_ORIGINS
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
@@ -70,7 +70,7 @@ class UpdateTenantRequest(RequestModel):
 class Tenant(ResponseModel):
     """The caller's tenant and its settings."""
 
-    tenant_id: str
+    tenant_id: PublicId
     name: str
     require_signatures: bool = Field(
         description="Whether agents must sign write requests (RFC 9421)."
@@ -110,7 +110,7 @@ TENANT_EXAMPLE: dict[str, Any] = {
 )
 def get_tenant(session: Session, call: ApiRequest) -> Tenant:
     """Return the tenant's settings."""
-    return Tenant(**read_settings(session, call.admin).to_dict())
+    return Tenant.of(read_settings(session, call.admin))
 
 
 @router.patch(
@@ -137,4 +137,4 @@ def update_tenant(session: Session, call: ApiRequest, body: UpdateTenantRequest)
         # A null `max_pending` removes the limit. Any other null field counts as omitted.
         if value is not None or name == "max_pending"
     }
-    return Tenant(**change_settings(session, call.admin, changes).to_dict())
+    return Tenant.of(change_settings(session, call.admin, changes))

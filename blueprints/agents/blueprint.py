@@ -8,7 +8,7 @@ from flask import Blueprint
 from werkzeug.routing import BaseConverter
 
 from blueprints.api_common.fields import Slug
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 
 agents = Blueprint("agents", __name__, url_prefix="/api/v1/agents/<agent_id>")
@@ -16,7 +16,7 @@ agents = Blueprint("agents", __name__, url_prefix="/api/v1/agents/<agent_id>")
 
 def resolve_projects(
     agent: Principal, action: ScopeAction, slugs: Sequence[Slug] | None
-) -> tuple[Project, ...]:
+) -> tuple[CachedProject, ...]:
     """Return the projects that a request names, or all permitted projects if `slugs` is None.
 
     Raises:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any, Literal
 
 from pydantic import Field
@@ -15,7 +14,7 @@ from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
-from blueprints.api_common.responses import OptionalText, ResponseModel, UtcTimestamp
+from blueprints.api_common.responses import OptionalText, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts.enrollment import require_fresh_token
 from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import TokenTooOld, TooManyKeys
@@ -57,7 +56,7 @@ class CreateSigningKeyResponse(ResponseModel):
 class SigningKey(ResponseModel):
     """An active signing key."""
 
-    key_id: str
+    key_id: PublicId
     algorithm: _Algorithm
     created_at: UtcTimestamp
     expires_at: UtcTimestamp | None = Field(
@@ -116,9 +115,12 @@ def create_signing_key(
     reject_idempotency_key(call)
     require_fresh_token(session, call.claims.issued_at)
     keys, jwk = app_state().signing_keys, body.public_jwk
-    create = keys.mint if jwk is None else partial(keys.register, public_jwk=jwk)
-    key = create(
-        session, call.principal.id, credential_id=call.claims.credential_id, audit=call.audit
+    agent_id, credential_id = call.principal.id, call.claims.credential_id
+    if jwk is None:
+        key, secret = keys.mint(session, agent_id, credential_id=credential_id, audit=call.audit)
+        return CreateSigningKeyResponse.of(key, secret=secret)
+    key = keys.register(
+        session, agent_id, credential_id=credential_id, public_jwk=jwk, audit=call.audit
     )
     return CreateSigningKeyResponse.of(key)
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from restante.accounts.names import ME
 from restante.errors import NotFound
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 
 
 def resolve_own_agent(principal: Principal, path: dict[str, str]) -> None:

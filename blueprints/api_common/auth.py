@@ -23,15 +23,16 @@ from blueprints.api_common.call import build_audit_context, read_form, request_i
 from restante import errors as engine_errors
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
-from restante.auth.audiences import Audience
 from restante.auth.authenticator import Caller
 from restante.auth.denials import DeniedRequest
 from restante.auth.signatures import errors
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.verify import commit_nonce, verify
+from restante.models.accounts import PrincipalKind
+from restante.models.auth import Audience
 from restante.models.types import not_null
 from restante.operations.self_test import INVALID_TOKEN
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.semaphore import Owner

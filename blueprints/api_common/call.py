@@ -21,7 +21,7 @@ from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
 from blueprints.api_common.admission import read_admitted
 from blueprints.api_common.body_limits import SMALL_BODY_BYTES
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller

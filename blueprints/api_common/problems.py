@@ -28,7 +28,7 @@ from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.errors import SignatureError
 from restante.auth.signatures.verify import accept_signature
 from restante.errors import RestanteError
-from restante.permissions.protocols import ProtocolDisabled
+from restante.permissions.principal import ProtocolDisabled
 from restante.permissions.roles import PermissionDenied
 from restante.storage.failures import is_database_refusal
 

@@ -14,8 +14,9 @@ from blueprints.api_common.auth import (
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.parsing import read_content
-from restante.auth.audiences import Audience
-from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
+from restante.models.accounts import AgentProtocol
+from restante.models.auth import Audience
+from restante.permissions.principal import ProtocolDisabled
 from restante_server.extensions import app_state
 
 

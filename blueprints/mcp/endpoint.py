@@ -22,8 +22,7 @@ from blueprints.api_common.protocol_auth import authenticate
 from blueprints.mcp import messages, resources, tools
 from restante import __version__
 from restante.errors import RestanteError
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.protocols import AgentProtocol
+from restante.models.accounts import AgentProtocol, PrincipalKind
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("mcp", __name__)

@@ -32,7 +32,7 @@ from restante.auth.audiences import InvalidTarget, check_login_audience, choose_
 from restante.auth.oauth import authorization_codes
 from restante.auth.oauth.consent import Approval, LoginRequest
 from restante.auth.oauth.device_flow import validate_login_scopes
-from restante.auth.oauth.login_clients import LoginClient
+from restante.models.auth import AuthorizationCode, OAuthClient
 from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
 from restante_server.extensions import app_state
 
@@ -49,7 +49,7 @@ _INVALID_CODE_MESSAGE = (
 class _Code:
     """An authorization code as authlib sees it."""
 
-    stored: authorization_codes.StoredCode
+    stored: AuthorizationCode
     code_challenge: str
     code_challenge_method: str = CHALLENGE_METHOD
 
@@ -96,7 +96,7 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
 
     def create_token_response(self) -> JsonResponse:
         """Redeem the code, which has passed the checks of authlib and its PKCE extension."""
-        stored: authorization_codes.StoredCode = self.request.authorization_code.stored
+        stored: AuthorizationCode = self.request.authorization_code.stored
         check_login_audience(server.read_resource(), stored.audience)
         login = authorization_codes.redeem_code(
             server.current_session(),
@@ -159,7 +159,7 @@ class InvalidAuthorizationRequest(Exception):
 
 
 def read_authorization_request(
-    parameters: MultiDict[str, str], client: LoginClient
+    parameters: MultiDict[str, str], client: OAuthClient
 ) -> LoginRequest:
     """Validate a client's authorization request. Raises InvalidAuthorizationRequest."""
     grant = _validate(parameters, client)
@@ -169,7 +169,7 @@ def read_authorization_request(
 def build_authorization_response(
     session: Session,
     parameters: MultiDict[str, str],
-    client: LoginClient,
+    client: OAuthClient,
     approval: Approval | None,
 ) -> str:
     """Return the URL that gives the client a new code, or `access_denied` without an approval."""
@@ -179,7 +179,7 @@ def build_authorization_response(
     return response.headers["Location"]
 
 
-def _validate(parameters: MultiDict[str, str], client: LoginClient) -> Any:
+def _validate(parameters: MultiDict[str, str], client: OAuthClient) -> Any:
     g.browser_client = BrowserClient(client)
     oauth_request = server.AuthorizationRequest(parameters)
     try:

@@ -18,8 +18,10 @@ from joserfc.errors import JoseError
 from joserfc.jwk import KeySet
 from sqlalchemy.orm import Session
 
-from blueprints.oauth.clients import ClientAuthMethod, OAuthClient, read_credentials
+from blueprints.oauth.clients import AuthlibClient, ClientAuthMethod, read_credentials
 from restante.auth.oauth import assertions, client_documents, login_clients
+from restante.auth.oauth.login_clients import allows_redirect
+from restante.models.auth import OAuthClient
 from restante.tokens import hash_secret
 from restante_server.extensions import app_state
 
@@ -28,15 +30,15 @@ MAX_ASSERTION_SECONDS = 3_600
 """The longest lifetime of an assertion. OAuth libraries use up to an hour by default."""
 
 
-class BrowserClient(OAuthClient):
+class BrowserClient(AuthlibClient):
     """The client of a browser login as authlib sees it."""
 
-    def __init__(self, client: login_clients.LoginClient) -> None:
+    def __init__(self, client: OAuthClient) -> None:
         super().__init__(client.client_id, ClientAuthMethod.NONE, None)
         self._client = client
 
     def check_redirect_uri(self, redirect_uri: str) -> bool:
-        return self._client.allows_redirect(redirect_uri)
+        return allows_redirect(self._client, redirect_uri)
 
     def get_default_redirect_uri(self) -> None:
         """Return no default, because every request must name its redirect URI."""
@@ -74,7 +76,7 @@ class _Assertion(JWTBearerClientAssertion[BrowserClient]):
 
 def authenticate(
     session: Session,
-    client: login_clients.LoginClient,
+    client: OAuthClient,
     oauth_request: Any,
     audiences: Collection[str],
 ) -> BrowserClient | None:

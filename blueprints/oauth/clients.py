@@ -28,7 +28,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.denials import OAuthAttempt
 from restante.auth.oauth.assertions import ASSERTION_TYPE, authenticate_by_assertion, peek_client_id
 from restante.auth.oauth.device_flow import is_public_client
-from restante.auth.oauth.login_clients import get_document_host
+from restante.auth.oauth.login_clients import find_document_host
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 
 BASIC_CHALLENGE = f'Basic realm="{REALM}", charset="UTF-8"'
@@ -184,7 +184,7 @@ def _find_credentials_error(http_request: Request) -> str | None:
     if (
         credentials.form_client_id is not None
         and len(credentials.form_client_id) > MAX_CLIENT_ID_LENGTH
-        and get_document_host(credentials.form_client_id) is None
+        and find_document_host(credentials.form_client_id) is None
     ):
         return (
             f"The client_id parameter must be at most {MAX_CLIENT_ID_LENGTH} characters long, or "
@@ -230,7 +230,7 @@ ALL_AUTH_METHODS: list[str] = list(ClientAuthMethod)
 CONFIDENTIAL_AUTH_METHODS = [name for name in ALL_AUTH_METHODS if name != ClientAuthMethod.NONE]
 
 
-class OAuthClient(ClientMixin):
+class AuthlibClient(ClientMixin):
     """A client as authlib sees it. `authenticated` is set for a verified agent or service."""
 
     def __init__(
@@ -272,7 +272,7 @@ def verify_credentials(
     *,
     methods: Collection[str],
     audiences: Collection[str],
-) -> OAuthClient | None:
+) -> AuthlibClient | None:
     """Verify the credentials. Return None for an unknown client and for wrong credentials alike."""
     method, authenticated = credentials.method, None
     if credentials.basic is not None:
@@ -295,12 +295,12 @@ def verify_credentials(
         client_id = credentials.form_client_id
         if client_id is None or not _may_skip_authentication(client_id):
             return None
-        return OAuthClient(client_id, method, None)
+        return AuthlibClient(client_id, method, None)
     if authenticated is None:
         return None
-    return OAuthClient(authenticated.public_id, method, authenticated)
+    return AuthlibClient(authenticated.public_id, method, authenticated)
 
 
 def _may_skip_authentication(client_id: str) -> bool:
     # A metadata document without a stored copy has no login, so its request ends as invalid_grant.
-    return is_public_client(client_id) or get_document_host(client_id) is not None
+    return is_public_client(client_id) or find_document_host(client_id) is not None

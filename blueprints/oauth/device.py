@@ -11,9 +11,10 @@ from flask import Blueprint, Response, request
 
 from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients, server
-from restante.auth.audiences import Audience, check_login_audience
+from restante.auth.audiences import check_login_audience
 from restante.auth.denials import count_device_login
 from restante.auth.oauth.device_flow import start_device_login
+from restante.models.auth import Audience
 from restante_server.extensions import app_state
 
 PATH = "/oauth/device_authorization"
@@ -22,7 +23,7 @@ blueprint = Blueprint("oauth_device", __name__)
 clients.install_error_handlers(blueprint)
 
 
-class _DeviceAuthorization(DeviceAuthorizationEndpoint[clients.OAuthClient, Any]):
+class _DeviceAuthorization(DeviceAuthorizationEndpoint[clients.AuthlibClient, Any]):
     CLIENT_AUTH_METHODS = clients.ALL_AUTH_METHODS
 
     def create_endpoint_response(self, oauth_request: server.AuthlibRequest) -> JsonResponse:
@@ -30,7 +31,7 @@ class _DeviceAuthorization(DeviceAuthorizationEndpoint[clients.OAuthClient, Any]
         return JsonResponse(_start_login(client))
 
 
-def _start_login(client: clients.OAuthClient) -> dict[str, Any]:
+def _start_login(client: clients.AuthlibClient) -> dict[str, Any]:
     session, attempt = server.current_session(), clients.build_attempt(request)
     count_device_login(
         session,

@@ -14,8 +14,8 @@ from blueprints.api_common.auth import RESOURCE_METADATA_PATH, public, requires
 from blueprints.oauth import authorization_code, clients, device, registration, revocation
 from blueprints.oauth.browser_clients import SIGNING_ALGORITHMS
 from blueprints.oauth.server import TOKEN_PATH, server
-from restante.auth.audiences import Audience
 from restante.auth.oauth.assertions import ALGORITHMS
+from restante.models.auth import Audience
 from restante_server.extensions import app_state
 
 CACHE_SECONDS = 300

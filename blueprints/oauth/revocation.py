@@ -23,12 +23,12 @@ REVOCATION_PATH = "/oauth/revoke"
 REVOCATION_NAME = RevocationEndpoint.ENDPOINT_NAME
 
 
-class _Introspection(IntrospectionEndpoint[clients.OAuthClient, Any, Any]):
+class _Introspection(IntrospectionEndpoint[clients.AuthlibClient, Any, Any]):
     # A public client needs no introspection: the token response had the same information.
     CLIENT_AUTH_METHODS = clients.CONFIDENTIAL_AUTH_METHODS
 
     def authenticate_token(
-        self, request: AuthlibRequest, client: clients.OAuthClient
+        self, request: AuthlibRequest, client: clients.AuthlibClient
     ) -> ActiveToken | None:
         state = app_state()
         return introspect(
@@ -75,11 +75,11 @@ def introspection() -> Response:
     )
 
 
-class _Revocation(RevocationEndpoint[clients.OAuthClient, Any, Any]):
+class _Revocation(RevocationEndpoint[clients.AuthlibClient, Any, Any]):
     CLIENT_AUTH_METHODS = clients.ALL_AUTH_METHODS
 
     def authenticate_token(
-        self, oauth_request: AuthlibRequest, client: clients.OAuthClient
+        self, oauth_request: AuthlibRequest, client: clients.AuthlibClient
     ) -> bytes | None:
         """Revoke the token and return its principal's id. Another client's token counts as unknown."""
         session, state = current_session(), app_state()

@@ -27,17 +27,18 @@ from werkzeug.datastructures import MultiDict
 from blueprints.oauth import browser_clients, clients
 from restante.audit.entries import Action
 from restante.auth import denials
-from restante.auth.audiences import Audience, InvalidTarget, parse_resource
+from restante.auth.audiences import InvalidTarget, parse_resource
 from restante.auth.oauth.login_clients import find_login_client
 from restante.auth.oauth.refresh_tokens import AgentDisabled
 from restante.errors import RateLimited, TenantSuspended
+from restante.models.auth import Audience
 from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"
 
 
-AuthlibRequest = OAuth2Request[clients.OAuthClient, Any]
+AuthlibRequest = OAuth2Request[clients.AuthlibClient, Any]
 
 
 class _Request(AuthlibRequest):
@@ -83,7 +84,7 @@ class InvalidTargetError(OAuth2Error):
     error = "invalid_target"
 
 
-class _Server(AuthorizationServer[clients.OAuthClient, Any]):
+class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
     @property
     def grant_types(self) -> list[str]:
         """The grant types that the token endpoint supports."""
@@ -92,14 +93,14 @@ class _Server(AuthorizationServer[clients.OAuthClient, Any]):
     def create_oauth2_request(self, oauth_request: object) -> Any:
         return oauth_request or _Request()
 
-    def query_client(self, client_id: str) -> clients.OAuthClient | None:
+    def query_client(self, client_id: str) -> clients.AuthlibClient | None:
         """Return the client of the current authorization request, which is loaded in advance."""
-        client: clients.OAuthClient = g.browser_client
+        client: clients.AuthlibClient = g.browser_client
         return client if client.name == client_id else None
 
     def authenticate_client(
         self, oauth_request: AuthlibRequest, methods: Sequence[str], endpoint: str = "token"
-    ) -> clients.OAuthClient:
+    ) -> clients.AuthlibClient:
         """Authenticate the client. Unknown clients and wrong or missing credentials get one error."""
         issuer = app_state().settings.public_url
         session, credentials = current_session(), clients.read_credentials(request)

@@ -29,11 +29,12 @@ from restante.accounts.grants import get_grants
 from restante.accounts.names import load_client_name
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import require_active_tenant, requires_signatures
-from restante.auth.audiences import Audience, InvalidTarget, check_login_audience
+from restante.auth.audiences import InvalidTarget, check_login_audience
 from restante.auth.oauth.device_flow import DevicePollError, poll_device_login
 from restante.auth.oauth.refresh_tokens import LoginGrant, rotate_refresh_token
+from restante.models.accounts import PrincipalKind
+from restante.models.auth import Audience
 from restante.permissions import token_scopes
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
 from restante_server.extensions import app_state
 
@@ -70,7 +71,7 @@ class _TokenGrant:
     refresh_token: str | None = field(default=None, repr=False)
     follows_grants: bool = False
 
-    def check_client(self, client: clients.OAuthClient) -> bool:
+    def check_client(self, client: clients.AuthlibClient) -> bool:
         # The operation that loaded the grant has already checked the client.
         return True
 
@@ -131,7 +132,7 @@ class IssueTokenMixin:
 
 
 class _ClientCredentialsGrant(
-    IssueTokenMixin, ClientCredentialsGrant[clients.OAuthClient, _TokenGrant]
+    IssueTokenMixin, ClientCredentialsGrant[clients.AuthlibClient, _TokenGrant]
 ):
     TOKEN_ENDPOINT_AUTH_METHODS = clients.CONFIDENTIAL_AUTH_METHODS
 
@@ -178,7 +179,7 @@ def _read_retry_key() -> str | None:
     return key
 
 
-class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.OAuthClient, _TokenGrant, Any]):
+class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.AuthlibClient, _TokenGrant, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = clients.ALL_AUTH_METHODS
     INCLUDE_NEW_REFRESH_TOKEN = True
 
@@ -207,7 +208,7 @@ class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.OAuthClient, _Tok
         """Do nothing, because the old refresh token is already used up."""
 
 
-class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[clients.OAuthClient, _TokenGrant, Any]):
+class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[clients.AuthlibClient, _TokenGrant, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = clients.ALL_AUTH_METHODS
 
     def query_device_credential(self, device_code: str) -> _TokenGrant:

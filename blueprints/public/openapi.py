@@ -41,7 +41,7 @@ from blueprints.api_common.schemas import (
 from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
-from restante.permissions.protocols import ProtocolDisabled
+from restante.permissions.principal import ProtocolDisabled
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
 

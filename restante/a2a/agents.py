@@ -5,44 +5,20 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, joinedload
 
-from restante.accounts.clients import ClientStatus
 from restante.accounts.grants import get_grants
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id
 from restante.models.a2a import A2ATask
-from restante.models.accounts import Client, Tenant
-from restante.permissions.principal import NoSingleScope, Principal, Project
-from restante.permissions.protocols import AgentProtocol, parse_protocols
+from restante.models.accounts import Client, ClientStatus
+from restante.permissions.principal import CachedProject, NoSingleScope, Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.loading import RowLoader, converted
 from restante.storage.tenant_status import not_suspended
 
 _NOT_FOUND = (
     "No A2A agent has this ID, or the agent was removed. Check the ID, or ask an administrator to "
     "turn on the agent's a2a setting."
-)
-
-
-@dataclass(frozen=True, slots=True)
-class A2AAgent:
-    """An agent that has an A2A endpoint. `protocols` are those that its tenant has turned on."""
-
-    id: bytes
-    tenant_id: bytes
-    name: str
-    description: str | None
-    capabilities: tuple[str, ...]
-    protocols: tuple[AgentProtocol, ...]
-    is_removed: bool
-
-
-_AGENTS = RowLoader(
-    A2AAgent,
-    Client.__table__,
-    protocols=converted(Tenant.protocols, parse_protocols),
-    is_removed=Client.status == ClientStatus.REMOVED.value,
 )
 
 
@@ -58,7 +34,7 @@ class Channel:
 
     caller: Principal
     agent_id: bytes
-    projects: tuple[Project, ...]
+    projects: tuple[CachedProject, ...]
     is_closed: bool = False
 
     @property
@@ -66,7 +42,7 @@ class Channel:
         """The ids of `projects`."""
         return [project.id for project in self.projects]
 
-    def choose_project(self, slug: str | None) -> Project:
+    def choose_project(self, slug: str | None) -> CachedProject:
         """Return the named project, or else the first one. Raises InsufficientScope."""
         if slug is None:
             return self.projects[0]
@@ -79,19 +55,19 @@ class Channel:
         return project
 
 
-def find_agent(session: Session, public_id: str, *, or_removed: bool = False) -> A2AAgent:
+def get_agent(session: Session, public_id: str, *, or_removed: bool = False) -> Client:
     """Return an agent of any tenant. Raises NotFound if it is unknown, not A2A or (by default) removed."""
     query = (
-        _AGENTS.select()
-        .join(Tenant, Tenant.tenant_id == Client.tenant_id)
+        select(Client)
+        .options(joinedload(Client.tenant, innerjoin=True))
         .where(
             Client.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
             Client.a2a,
             not_suspended(Client),
         )
     )
-    agent = _AGENTS.first(session, query)
-    if agent is None or (agent.is_removed and not or_removed):
+    agent = session.scalar(query)
+    if agent is None or (agent.status is ClientStatus.REMOVED and not or_removed):
         raise NotFound(_NOT_FOUND)
     return agent
 
@@ -107,10 +83,10 @@ def open_channel(session: Session, caller: Principal, public_id: str) -> Channel
     allowed = caller.allowed_projects(ScopeAction.PUBLISH)
     if not allowed:
         raise caller.build_action_error(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH)
-    agent = find_agent(session, public_id, or_removed=True)
+    agent = get_agent(session, public_id, or_removed=True)
     if agent.tenant_id != caller.tenant_id:
         raise NotFound(_NOT_FOUND)
-    if agent.is_removed:
+    if agent.status is ClientStatus.REMOVED:
         tasks = select(A2ATask.task_id).filter_by(caller_id=caller.id, agent_id=agent.id)
         if session.scalar(tasks.limit(1)) is None:
             raise NotFound(_NOT_FOUND)

@@ -5,30 +5,27 @@ An agent is a client that has exactly one inbox.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, update
+from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.clients import Client, ClientStatus, find_client, lock_live_client
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import get_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
-from restante.accounts.members import AdminCaller
 from restante.accounts.names import ME
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import MAX_PENDING, check_server_limit
-from restante.accounts.throttle import NO_CLAIMS, notify_agent
+from restante.accounts.throttle import notify_agent
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import ValidationFailed
 from restante.ids import new_id
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.inbox import Inbox
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 
@@ -74,7 +71,7 @@ def create_agent(
         audit=audit,
         with_secret=with_secret,
         columns={
-            "capabilities": json.dumps(check_capabilities(capabilities)),
+            "capabilities": tuple(check_capabilities(capabilities)),
             "description": _check_description(description),
             "a2a": a2a,
         },
@@ -180,26 +177,28 @@ def change_agent(
     """
     admin.require(Permission.AGENTS_WRITE)
     checked = _check_changes(changes)
-    before = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
-    changed = {name: value for name, value in checked.items() if value != getattr(before, name)}
+    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    changed = {name: value for name, value in checked.items() if value != getattr(agent, name)}
     if not changed:
-        return before
+        return agent
     for name in ("max_in_flight", "max_pending"):
         check_server_limit(session, name, changed.get(name))
     encoded = {name: orjson.dumps(value).decode() for name, value in changed.items()}
-    row = {name: encoded[name] if name == "capabilities" else changed[name] for name in changed}
+    was_throttled = agent.throttle.blocked_until(database_now(session)) is not None
+    for name, value in changed.items():
+        setattr(agent, name, value)
     if changed.get("max_claims_per_hour", 0) is None:
-        row |= NO_CLAIMS
-    _update_agent(session, before, row)
-    if before.throttle.blocked_until(database_now(session)) is not None:
-        notify_agent(session, admin.tenant_id, before.id)  # Does nothing if it is still throttled.
+        agent.claims_in_hour, agent.claim_hour_ends_at = 0, None
+    session.flush()
+    if was_throttled:
+        notify_agent(session, admin.tenant_id, agent.id)  # Does nothing if it is still throttled.
     # The audit log cannot be erased, so it does not get the agent's own text.
     reason = ", ".join(
         f"{name} changed" if name in ("description", "capabilities") else f"{name} {text}"
         for name, text in encoded.items()
     )
-    admin.record(session, Action.AGENT_UPDATE, before.public_id, reason=reason)
-    return find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    admin.record(session, Action.AGENT_UPDATE, agent.public_id, reason=reason)
+    return agent
 
 
 def pause_agent(
@@ -211,15 +210,22 @@ def pause_agent(
     has claimed. Resuming notifies its subscribers if events are claimable.
     """
     admin.require(Permission.AGENTS_WRITE)
-    before = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
-    if before.paused is paused:
-        return before
-    _update_agent(session, before, {"paused": paused})
+    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    if agent.paused is paused:
+        return agent
+    agent.paused = paused
+    session.flush()
     if not paused:
-        notify_agent(session, admin.tenant_id, before.id)
+        notify_agent(session, admin.tenant_id, agent.id)
     action = Action.AGENT_PAUSE if paused else Action.AGENT_RESUME
-    admin.record(session, action, before.public_id, reason=before.name)
-    return replace(before, paused=paused)
+    admin.record(session, action, agent.public_id, reason=agent.name)
+    return agent
+
+
+def set_answered_by_people(session: Session, agent: Client, *, answered: bool) -> None:
+    """Record whether members answer the inbox of a locked agent."""
+    agent.answered_by_people = answered
+    session.flush()
 
 
 def pause_agents(
@@ -235,7 +241,7 @@ def pause_agents(
     admin.require(Permission.AGENTS_WRITE)
     # Lock order: all agents in ascending order, then the audit chain.
     agents = [
-        find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id, locked=True)
+        get_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id, locked=True)
         for public_id in sorted(public_ids)
     ]
     live = [agent for agent in agents if agent.status is not ClientStatus.REMOVED]
@@ -262,11 +268,3 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
                 f"/{name}", f"must be between 1 and {maximum}, or null for the default"
             )
     return checked
-
-
-def _update_agent(session: Session, agent: Client, row: Mapping[str, Any]) -> None:
-    session.execute(
-        update(models.accounts.Client)
-        .where(models.accounts.Client.principal_id == agent.id)
-        .values(row)
-    )

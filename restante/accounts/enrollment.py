@@ -11,26 +11,25 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sqlalchemy import bindparam, insert, select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from restante.accounts import caps
-from restante.accounts.clients import ClientStatus
+from restante.accounts.credentials import add_credential
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name, find_client_id
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import TokenTooOld, ValidationFailed
 from restante.ids import decode_id, encode_id, new_id
-from restante.models.accounts import Client
-from restante.models.auth import Credential
-from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.models.auth import CLIENT_SECRET, Credential
+from restante.permissions.principal import CLIENT_KINDS
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret, new_secret
 
-CLIENT_SECRET = "client_secret"
 _SECRET_PREFIX = "rst_"
 _DUMMY_HASH = bytes(32)
 FRESH_TOKEN_SECONDS = 60
@@ -52,20 +51,14 @@ class AuthenticatedClient:
 
 
 def add_client_secret(
-    session: Session, principal_id: bytes, *, credential_id: bytes | None = None
-) -> str:
-    """Create and return a client secret. Only its hash is stored, so it cannot be read again."""
+    session: Session, principal_id: bytes, **columns: Any
+) -> tuple[Credential, str]:
+    """Return a new credential and its secret. Only a hash of the secret is stored."""
     secret = new_secret(_SECRET_PREFIX)
-    session.execute(
-        insert(Credential).values(
-            credential_id=credential_id or new_id(),
-            principal_id=principal_id,
-            kind=CLIENT_SECRET,
-            secret_hash=hash_secret(secret),
-            created_at=database_now(session),
-        )
-    )
-    return secret
+    hashed = hash_secret(secret)
+    return add_credential(
+        session, principal_id, CLIENT_SECRET, secret_hash=hashed, **columns
+    ), secret
 
 
 def require_fresh_token(session: Session, issued_at: int) -> None:
@@ -164,7 +157,7 @@ def enroll_client(
     """Create a client with its grants and a first secret.
 
     Args:
-        columns: Additional values for the `principal` row.
+        columns: Additional attributes of the `Client`.
         with_secret: If false, the client gets no credential, and its `client_secret` is empty.
 
     Raises:
@@ -183,18 +176,19 @@ def enroll_client(
     cap.reserve(session, tenant_id, Client.__table__, Client.kind == kind.value, is_live)
     principal_id = new_id()
     with retry_on_duplicate():
-        session.execute(
-            insert(Client).values(
+        session.add(
+            Client(
                 principal_id=principal_id,
                 tenant_id=tenant_id,
-                kind=kind.value,
+                kind=kind,
                 name=name,
                 created_at=database_now(session),
                 **(columns or {}),
             )
         )
+        session.flush()
     add_grants(session, principal_id, grants)
-    secret = add_client_secret(session, principal_id) if with_secret else ""
+    secret = add_client_secret(session, principal_id)[1] if with_secret else ""
     client = EnrolledClient(principal_id, kind, secret)
     target = client.public_id
     action = Action.AGENT_CREATE if kind is PrincipalKind.AGENT else Action.SERVICE_CREATE

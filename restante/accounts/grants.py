@@ -13,16 +13,16 @@ from dataclasses import dataclass
 from sqlalchemy import ColumnElement, delete, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import NAME_INDEX_HINT, get_client, lock_live_client
 from restante.accounts.projects import load_projects
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, PublicIdProperty
-from restante.models.accounts import Client, GrantedScope
+from restante.models.accounts import Client, ClientStatus, GrantedScope, PrincipalKind
 from restante.notifications.notify import NEW_GRANTS, notify
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import (
     ProjectScope,
@@ -129,7 +129,7 @@ def list_publishable_projects(session: Session, client: Principal) -> list[str]:
 def read_grants(session: Session, admin: AdminCaller, public_id: str) -> list[str]:
     """Return an agent's grants as sorted strings, or raise NotFound."""
     admin.require(Permission.GRANTS_READ, Permission.AGENTS_READ)
-    agent = find_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    agent = get_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
     return sorted(map(str, get_grants(session, agent.id)))
 
 
@@ -279,9 +279,7 @@ def list_agent_grants(
     page = fetch_page(session, query, list_key, by=Client.name, limit=limit, token=token)
     grants = load_grants_by_principal(session, [row.principal_id for row in page.items])
     return page.map(
-        lambda row: AgentGrants(
-            row.principal_id, row.name, ClientStatus(row.status), grants[row.principal_id]
-        )
+        lambda row: AgentGrants(row.principal_id, row.name, row.status, grants[row.principal_id])
     )
 
 
@@ -292,7 +290,7 @@ def load_grants_by_principal(
     grants: defaultdict[bytes, set[str]] = defaultdict(set)
     if ids:
         rows = session.execute(
-            select(GrantedScope.__table__)
+            select(GrantedScope.principal_id, GrantedScope.scope)
             # Without statistics, MySQL would scan all grants. The join makes it look up each id.
             .join_from(Client, GrantedScope, GrantedScope.principal_id == Client.principal_id)
             .where(Client.principal_id.in_(sorted(ids)))

@@ -11,12 +11,12 @@ from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
-from restante.models.accounts import Client, Project
+from restante.models.accounts import Client, PrincipalKind, Project
 from restante.models.callbacks import Callback
 from restante.models.members import Member
 from restante.models.schedules import Schedule
 from restante.models.sources import Source
-from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
+from restante.permissions.principal import CLIENT_KINDS
 from restante.permissions.scopes import SLUG
 
 MAX_NAME_LENGTH = 190
@@ -72,12 +72,12 @@ _CALLBACK_NAME = (
     .scalar_subquery()
 )
 _NAME_SOURCES = (
-    ((Prefix.MEMBER,), Member.__table__, Member.member_id, Member.email),
-    ((Prefix.AGENT, Prefix.SERVICE), Client.__table__, Client.principal_id, Client.name),
-    ((Prefix.PROJECT,), Project.__table__, Project.project_id, Project.slug),
-    ((Prefix.CALLBACK,), Callback.__table__, Callback.callback_id, _CALLBACK_NAME),
-    ((Prefix.SOURCE,), Source.__table__, Source.source_id, Source.name),
-    ((Prefix.SCHEDULE,), Schedule.__table__, Schedule.schedule_id, Schedule.name),
+    ((Prefix.MEMBER,), Member.tenant_id, Member.member_id, Member.email),
+    ((Prefix.AGENT, Prefix.SERVICE), Client.tenant_id, Client.principal_id, Client.name),
+    ((Prefix.PROJECT,), Project.tenant_id, Project.project_id, Project.slug),
+    ((Prefix.CALLBACK,), Callback.tenant_id, Callback.callback_id, _CALLBACK_NAME),
+    ((Prefix.SOURCE,), Source.tenant_id, Source.source_id, Source.name),
+    ((Prefix.SCHEDULE,), Schedule.tenant_id, Schedule.schedule_id, Schedule.name),
 )
 
 
@@ -90,7 +90,7 @@ def display_names(
     """
     public_ids = {text for text in ids if text}
     names: dict[str, str] = {}
-    for prefixes, table, id_column, name_column in _NAME_SOURCES:
+    for prefixes, tenant_column, id_column, name_column in _NAME_SOURCES:
         public_by_id = {
             decoded: text
             for text in public_ids
@@ -101,7 +101,7 @@ def display_names(
             continue
         rows = session.execute(
             select(id_column.label("id"), name_column.label("name")).where(
-                id_column.in_(list(public_by_id)), table.c.tenant_id == tenant_id
+                id_column.in_(list(public_by_id)), tenant_column == tenant_id
             )
         )
         names |= {public_by_id[row.id]: row.name for row in rows}

@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 
-import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -100,7 +99,7 @@ class AllowedOrigins:
 def _load_origins(session: Session) -> dict[str, frozenset[bytes]]:
     tenants_by_origin: defaultdict[str, set[bytes]] = defaultdict(set)
     for row in session.execute(_SELECT_ORIGINS).all():
-        for origin in orjson.loads(row.allowed_origins):
+        for origin in row.allowed_origins:
             tenants_by_origin[origin].add(row.tenant_id)
     return {origin: frozenset(ids) for origin, ids in tenants_by_origin.items()}
 

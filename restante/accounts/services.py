@@ -9,13 +9,13 @@ from collections.abc import Sequence
 
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.enrollment import EnrolledClient, enroll_client
 from restante.accounts.grants import check_grants
-from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import IN_PROCESS, AuditContext
 from restante.errors import InsufficientScope, ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 

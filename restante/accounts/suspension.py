@@ -5,21 +5,17 @@ Only the tenant's status changes. Requests and background jobs read it, so resum
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.caps import lock_tenant_row
-from restante.accounts.members import Member
-from restante.accounts.tenants import Tenant, find_tenant
+from restante.accounts.tenants import get_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.ids import Prefix, encode_id
+from restante.models.accounts import Tenant, TenantStatus
+from restante.models.members import Member
 from restante.permissions.roles import Permission, require
 from restante.storage.clock import database_now
-from restante.storage.tenant_status import TenantStatus
 
 
 def set_suspended(
@@ -42,11 +38,11 @@ def set_suspended(
     status = TenantStatus.SUSPENDED if suspended else TenantStatus.ACTIVE
     if found.status is status:
         return found, False
-    save_status(session, found.id, status)
+    save_status(session, found, status)
     action = Action.TENANT_SUSPEND if suspended else Action.TENANT_RESUME
     for chain in (None, found.id):  # The platform's log and the tenant's.
-        record(session, chain, audit, action, encode_id(Prefix.TENANT, found.id), reason=reason)
-    return replace(found, status=status), True
+        record(session, chain, audit, action, found.public_id, reason=reason)
+    return found, True
 
 
 def change_suspension(
@@ -58,17 +54,14 @@ def change_suspension(
 
 
 def lock_tenant(session: Session, id_or_name: str, *, even_if_deleting: bool = False) -> Tenant:
-    """Lock a tenant's row and return its current state. Raises NotFound like `find_tenant`."""
-    tenant_id = find_tenant(session, id_or_name, even_if_deleting=even_if_deleting).id
+    """Lock a tenant's row and return its current state. Raises NotFound like `get_tenant`."""
+    tenant_id = get_tenant(session, id_or_name, even_if_deleting=even_if_deleting).id
     lock_tenant_row(session, tenant_id)
     public_id = encode_id(Prefix.TENANT, tenant_id)
-    return find_tenant(session, public_id, even_if_deleting=even_if_deleting)
+    return get_tenant(session, public_id, even_if_deleting=even_if_deleting)
 
 
-def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> None:
+def save_status(session: Session, tenant: Tenant, status: TenantStatus) -> None:
     """Change the status of a locked tenant."""
-    session.execute(
-        update(models.accounts.Tenant)
-        .filter_by(tenant_id=tenant_id)
-        .values(status=status.value, status_changed_at=database_now(session))
-    )
+    tenant.status, tenant.status_changed_at = status, database_now(session)
+    session.flush()

@@ -6,16 +6,13 @@ Platform members can see which tenants exist and how large they are, but never t
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
-from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, func, insert, select, update
+from sqlalchemy import ColumnElement, func, select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.members import AdminCaller, Member
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import check_name
 from restante.accounts.origins import check_origins
 from restante.accounts.redaction import check_rules
@@ -24,27 +21,21 @@ from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound, TenantSuspended, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id, new_id, not_self_test
-from restante.models.accounts import Client, Project
-from restante.permissions.protocols import AgentProtocol, parse_protocols, select_protocols
+from restante.models.accounts import (
+    AgentProtocol,
+    Client,
+    Project,
+    Tenant,
+    TenantStatus,
+    select_protocols,
+)
+from restante.models.members import Member
 from restante.permissions.roles import Permission, require, role_allows
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, as_public_id, change_rows, converted
+from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
-from restante.storage.tenant_status import TenantStatus, load_tenant_status
+from restante.storage.tenant_status import load_tenant_status
 from restante.storage.transaction import retry_on_duplicate
-
-
-@dataclass(frozen=True, slots=True)
-class Tenant:
-    """A tenant. If `require_signatures` is set, its agents must sign requests that change data."""
-
-    id: bytes
-    name: str
-    require_signatures: bool
-    status: TenantStatus = TenantStatus.ACTIVE
-
-
-_TENANTS = RowLoader(Tenant, models.accounts.Tenant.__table__)
 
 
 def create_tenant(
@@ -52,34 +43,32 @@ def create_tenant(
 ) -> Tenant:
     """Create a tenant, without a permission check. Raises ValidationFailed if the name is taken."""
     check_name(name)
-    if lookup_tenant(session, name) is not None:
+    if find_tenant(session, name) is not None:
         raise ValidationFailed.at(
             "/name", f"must be unique, but a tenant named {name!r} already exists"
         )
-    created = Tenant(new_id(), name, require_signatures)
+    created = Tenant(
+        tenant_id=new_id(),
+        name=name,
+        require_signatures=require_signatures,
+        created_at=database_now(session),
+    )
+    session.add(created)
     with retry_on_duplicate():
-        session.execute(
-            insert(models.accounts.Tenant).values(
-                tenant_id=created.id,
-                name=name,
-                require_signatures=require_signatures,
-                created_at=database_now(session),
-            )
-        )
+        session.flush()
     # The platform's log outlives the tenant, so it has only the id and never the name.
-    target = encode_id(Prefix.TENANT, created.id)
     reason = None if require_signatures else "signatures optional"
-    record(session, None, audit, Action.TENANT_CREATE, target, reason=reason)
+    record(session, None, audit, Action.TENANT_CREATE, created.public_id, reason=reason)
     return created
 
 
-def find_tenant(session: Session, text: str, *, even_if_deleting: bool = False) -> Tenant:
+def get_tenant(session: Session, text: str, *, even_if_deleting: bool = False) -> Tenant:
     """Return the tenant with this public id or name.
 
     Raises:
         NotFound: There is no such tenant, or it is being deleted.
     """
-    found = lookup_tenant(session, text)
+    found = find_tenant(session, text)
     if found is None:
         raise NotFound(f"No tenant has the ID or name {text!r}. Run `restante tenant list`.")
     if found.status is TenantStatus.DELETING and not even_if_deleting:
@@ -90,17 +79,19 @@ def find_tenant(session: Session, text: str, *, even_if_deleting: bool = False) 
     return found
 
 
-def lookup_tenant(session: Session, text: str) -> Tenant | None:
+def find_tenant(session: Session, text: str) -> Tenant | None:
     """Return the tenant with this public id or name, or None."""
     tenant_id = decode_id(Prefix.TENANT, text)
-    condition = (
-        models.accounts.Tenant.tenant_id == tenant_id
-        if tenant_id
-        else models.accounts.Tenant.name == text
-    )
-    found = _TENANTS.first(session, _TENANTS.select().where(condition))
+    condition = Tenant.tenant_id == tenant_id if tenant_id else Tenant.name == text
+    found = session.scalar(select(Tenant).where(condition))
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     return found if found and (tenant_id or found.name == text) else None
+
+
+def load_tenant(session: Session, tenant_id: bytes, *, locked: bool = False) -> Tenant:
+    """Return a tenant by its raw id, or raise NotFound. `locked` locks the row for an update."""
+    query = select(Tenant).where(Tenant.tenant_id == tenant_id)
+    return get_or_raise(session, query.with_for_update() if locked else query)
 
 
 def require_active_tenant(session: Session, tenant_id: bytes, caller_id: str) -> None:
@@ -112,68 +103,44 @@ def require_active_tenant(session: Session, tenant_id: bytes, caller_id: str) ->
 def load_tenant_names(session: Session, public_ids: Iterable[str | None]) -> dict[str, str]:
     """Return the names of the existing tenants among these ids, by public id."""
     ids = {raw for text in public_ids if text and (raw := decode_id(Prefix.TENANT, text))}
-    query = select(models.accounts.Tenant.tenant_id, models.accounts.Tenant.name).where(
-        models.accounts.Tenant.tenant_id.in_(ids)
-    )
+    query = select(Tenant.tenant_id, Tenant.name).where(Tenant.tenant_id.in_(ids))
     rows = session.execute(query)
     return {encode_id(Prefix.TENANT, row.tenant_id): row.name for row in rows}
 
 
 def load_protocols(session: Session, tenant_id: bytes) -> tuple[AgentProtocol, ...]:
     """Return the agent protocols that the tenant has turned on."""
-    query = select(models.accounts.Tenant.protocols).filter_by(tenant_id=tenant_id)
-    return select_protocols(session.execute(query).scalar_one().split())
+    query = select(Tenant.protocols).filter_by(tenant_id=tenant_id)
+    return session.execute(query).scalar_one()
 
 
 def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     """Return whether the tenant's agents must sign requests that change data."""
-    query = select(models.accounts.Tenant.require_signatures).filter_by(tenant_id=tenant_id)
+    query = select(Tenant.require_signatures).filter_by(tenant_id=tenant_id)
     return bool(session.execute(query).scalar_one())
 
 
 def dismiss_checklist(session: Session, admin: AdminCaller) -> None:
     """Hide the console's first-run checklist for good. Dismissing it again changes nothing."""
-    admin.require(Permission.SETTINGS_WRITE)
-    result = change_rows(
-        session,
-        update(models.accounts.Tenant)
-        .filter_by(tenant_id=admin.tenant_id, checklist_dismissed_at=None)
-        .values(checklist_dismissed_at=database_now(session)),
-    )
-    if result:
-        target, reason = encode_id(Prefix.TENANT, admin.tenant_id), "checklist dismissed"
-        admin.record(session, Action.TENANT_UPDATE, target, reason=reason)
+    tenant = read_settings(session, admin, locked=True)
+    if tenant.checklist_dismissed_at is None:
+        tenant.checklist_dismissed_at = database_now(session)
+        session.flush()
+        admin.record(session, Action.TENANT_UPDATE, tenant.public_id, reason="checklist dismissed")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TenantSummary:
+class TenantSummary(NamedTuple):
     """A tenant and its numbers of projects, agents and services. Removed clients are not counted."""
 
-    tenant_id: str
-    name: str
-    status: TenantStatus
-    require_signatures: bool
-    created_at: datetime
+    tenant: Tenant
     projects: int
     agents: int
     services: int
 
 
 def _count_clients(kind: str) -> ColumnElement[int]:
-    clients = select(func.count()).where(Client.tenant_id == models.accounts.Tenant.tenant_id)
+    clients = select(func.count()).where(Client.tenant_id == Tenant.tenant_id)
     return clients.where(Client.kind == kind, Client.status != "removed").scalar_subquery()
-
-
-_SUMMARIES = RowLoader(
-    TenantSummary,
-    models.accounts.Tenant.__table__,
-    tenant_id=as_public_id(models.accounts.Tenant.tenant_id, Prefix.TENANT),
-    projects=select(func.count())
-    .where(Project.tenant_id == models.accounts.Tenant.tenant_id)
-    .scalar_subquery(),
-    agents=_count_clients("agent"),
-    services=_count_clients("service"),
-)
 
 
 def list_tenants(
@@ -193,11 +160,11 @@ def load_tenant_page(
     session: Session, *, limit: int, token: str | None = None
 ) -> Page[TenantSummary]:
     """Return a page like `list_tenants`, without a permission check, for direct database access."""
-    query = _SUMMARIES.select().where(not_self_test(models.accounts.Tenant.tenant_id))
-    page = fetch_page(
-        session, query, ("tenants",), by=models.accounts.Tenant.name, limit=limit, token=token
-    )
-    return page.map(_SUMMARIES.build)
+    projects = select(func.count()).where(Project.tenant_id == Tenant.tenant_id).scalar_subquery()
+    counts = projects, _count_clients("agent"), _count_clients("service")
+    query = select(Tenant, *counts).where(not_self_test(Tenant.tenant_id))
+    page = fetch_page(session, query, ("tenants",), by=Tenant.name, limit=limit, token=token)
+    return page.map(lambda row: TenantSummary(*row[:-1]))
 
 
 def add_tenant(
@@ -214,66 +181,23 @@ def add_tenant(
 
 
 MAX_PENDING = 2**31 - 1
-_LIST_SETTINGS = frozenset({"allowed_origins", "redacted_paths"})
-
-
-@dataclass(frozen=True, slots=True)
-class TenantSettings:
-    """A tenant's settings.
-
-    Attributes:
-        allowed_origins: The browser origins allowed for CORS, sorted.
-        max_pending: The limit on pending events in all inboxes and projects, or None for no limit.
-        redacted_paths: The payload paths that are hidden from operators, sorted. See `redaction`.
-        protocols: The agent protocols that are turned on.
-    """
-
-    tenant_id: bytes
-    name: str
-    require_signatures: bool
-    allowed_origins: tuple[str, ...]
-    max_pending: int | None
-    redacted_paths: tuple[str, ...]
-    protocols: tuple[AgentProtocol, ...]
-
-    def to_dict(self) -> dict[str, Any]:
-        """Return the settings as a JSON-serialisable dict."""
-        return {
-            "tenant_id": encode_id(Prefix.TENANT, self.tenant_id),
-            "name": self.name,
-            "require_signatures": self.require_signatures,
-            "allowed_origins": list(self.allowed_origins),
-            "max_pending": self.max_pending,
-            "redacted_paths": list(self.redacted_paths),
-            "protocols": list(map(str, self.protocols)),
-        }
-
-
-_SETTINGS = RowLoader(
-    TenantSettings,
-    models.accounts.Tenant.__table__,
-    protocols=converted(models.accounts.Tenant.protocols, parse_protocols),
-)
 
 
 def load_redacted_paths(session: Session, admin: AdminCaller) -> tuple[str, ...]:
     """Return the payload paths to hide from the caller. Services and tenant admins see everything."""
     if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
         return ()
-    query = select(models.accounts.Tenant.redacted_paths).filter_by(tenant_id=admin.tenant_id)
-    return tuple(orjson.loads(session.scalar(query) or "[]"))
+    query = select(Tenant.redacted_paths).filter_by(tenant_id=admin.tenant_id)
+    return session.scalar(query) or ()
 
 
-def read_settings(session: Session, admin: AdminCaller, *, locked: bool = False) -> TenantSettings:
+def read_settings(session: Session, admin: AdminCaller, *, locked: bool = False) -> Tenant:
     """Return the settings of the caller's tenant. `locked` locks the row for an update."""
     admin.require(Permission.SETTINGS_WRITE)
-    query = _SETTINGS.select().where(models.accounts.Tenant.tenant_id == admin.tenant_id)
-    return _SETTINGS.one(session, query.with_for_update() if locked else query)
+    return load_tenant(session, admin.tenant_id, locked=locked)
 
 
-def change_settings(
-    session: Session, admin: AdminCaller, changes: Mapping[str, Any]
-) -> TenantSettings:
+def change_settings(session: Session, admin: AdminCaller, changes: Mapping[str, Any]) -> Tenant:
     """Update the settings named in `changes`, and return all settings.
 
     Every process applies them within one second. If no value changes, nothing is audited.
@@ -283,28 +207,17 @@ def change_settings(
     """
     admin.require(Permission.SETTINGS_WRITE)
     changes = _check_changes(changes)
-    before = read_settings(session, admin, locked=True)
-    after = replace(before, **changes)
-    changed = [name for name in changes if getattr(after, name) != getattr(before, name)]
+    tenant = read_settings(session, admin, locked=True)
+    changed = {name: value for name, value in changes.items() if value != getattr(tenant, name)}
     if not changed:
-        return before
-    if "max_pending" in changed:
-        check_server_limit(session, "max_pending", after.max_pending)
-    row = {name: getattr(after, name) for name in changed}
-    for name in _LIST_SETTINGS & row.keys():
-        items = list(getattr(after, name))
-        row[name] = orjson.dumps(items).decode() if items else None
-    if "protocols" in row:
-        row["protocols"] = " ".join(after.protocols)
-    session.execute(
-        update(models.accounts.Tenant)
-        .where(models.accounts.Tenant.tenant_id == admin.tenant_id)
-        .values(row)
-    )
-    serialized = after.to_dict()
-    reason = ", ".join(f"{name} {orjson.dumps(serialized[name]).decode()}" for name in changed)
-    admin.record(session, Action.TENANT_UPDATE, serialized["tenant_id"], reason=reason)
-    return after
+        return tenant
+    check_server_limit(session, "max_pending", changed.get("max_pending"))
+    for name, value in changed.items():
+        setattr(tenant, name, value)
+    session.flush()
+    reason = ", ".join(f"{name} {orjson.dumps(value).decode()}" for name, value in changed.items())
+    admin.record(session, Action.TENANT_UPDATE, tenant.public_id, reason=reason)
+    return tenant
 
 
 def check_server_limit(session: Session, name: str, value: int | None) -> None:

@@ -8,56 +8,23 @@ the events that they take, which cannot deadlock because a claim skips locked ev
 from __future__ import annotations
 
 from collections.abc import Collection
-from datetime import datetime, timedelta
-from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
-from restante.models.accounts import Client
+from restante.models.accounts import Client, Throttle
 from restante.notifications.tailer import notify_if_claimable
 from restante.storage.clock import database_now
 from restante.storage.statements import CompiledStatement
 from restante.storage.tenant_status import not_suspended
 
-HOUR = timedelta(hours=1)
 THROTTLE_COLUMNS = (
     Client.max_claims_per_hour,
     Client.claims_in_hour,
     Client.claim_hour_ends_at,
 )
 """The columns of a `Throttle`, in order."""
-NO_CLAIMS = {"claims_in_hour": 0, "claim_hour_ends_at": None}
-"""The column values of an agent whose hour has not started."""
-
-
-class Throttle(NamedTuple):
-    """An agent's limit, and the events that it has claimed in the hour that ends at `ends_at`."""
-
-    limit: int | None = None
-    claimed: int = 0
-    ends_at: datetime | None = None
-
-    def count_claimed(self, now: datetime) -> int:
-        """Return the number of events claimed in the current hour, or 0 if none has started."""
-        return self.claimed if self.ends_at is not None and self.ends_at > now else 0
-
-    def cap(self, wanted: int, now: datetime) -> int:
-        """Return how many of the `wanted` events the agent may still claim."""
-        if self.limit is None:
-            return wanted
-        return min(wanted, max(0, self.limit - self.count_claimed(now)))
-
-    def blocked_until(self, now: datetime) -> datetime | None:
-        """Return the end of the hour if the allowance is used up, and otherwise None."""
-        return None if self.limit is None or self.cap(1, now) else self.ends_at
-
-    def add(self, count: int, now: datetime) -> Throttle:
-        """Return the throttle after `count` more events are claimed."""
-        if claimed := self.count_claimed(now):
-            return self._replace(claimed=claimed + count)
-        return self._replace(claimed=count, ends_at=now + HOUR)
 
 
 def lock_throttles(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Throttle]:

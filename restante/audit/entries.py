@@ -10,6 +10,8 @@ import re
 from dataclasses import dataclass
 from enum import StrEnum
 
+from restante.models.members import Member
+
 
 class Action(StrEnum):
     """An audited action, written as `<resource>.<verb>` in at most 40 ASCII characters.
@@ -169,6 +171,11 @@ class Actor:
     def label(self) -> str:
         """The text that names the actor in timelines: its id, or its kind if it has none."""
         return self.id or self.kind.value
+
+    @classmethod
+    def from_member(cls, member: Member) -> Actor:
+        """Return a member as an actor."""
+        return cls(ActorKind.MEMBER, member.public_id)
 
 
 @dataclass(frozen=True, slots=True)

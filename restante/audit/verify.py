@@ -19,10 +19,10 @@ from sqlalchemy.orm import Session
 
 from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
 from restante.ids import Prefix, encode_id, not_self_test
-from restante.models.accounts import Client, Project, Tenant
+from restante.models.accounts import Client, Project, Tenant, TenantStatus
 from restante.models.audit import AuditChain, AuditEntry
 from restante.models.types import Id
-from restante.storage.tenant_status import TenantStatus, load_tenant_status
+from restante.storage.tenant_status import load_tenant_status
 
 BATCH_SIZE = 500
 

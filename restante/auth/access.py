@@ -9,11 +9,12 @@ from sqlalchemy.orm import Session
 from restante.accounts.grants import load_grants_by_principal
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
+from restante.models.auth import GRANTED
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.permissions.token_scopes import GRANTED, resolve_login_scopes
+from restante.permissions.token_scopes import resolve_login_scopes
 
 
-def find_claimable_projects(
+def load_claimable_projects(
     session: Session, tenant_id: bytes, agent_ids: Collection[bytes]
 ) -> dict[bytes, frozenset[bytes]]:
     """Return, for each agent, the ids of the projects in which a live credential of it may claim.

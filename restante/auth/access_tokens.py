@@ -18,12 +18,11 @@ from joserfc.errors import JoseError, UnsupportedAlgorithmError
 from joserfc.jwa import JWSAlgModel
 from joserfc.jwk import OKPKey
 
-from restante.auth.audiences import Audience
 from restante.errors import Unauthenticated
 from restante.ids import Prefix, decode_id, encode_id
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.models.auth import GRANTED, Audience
 from restante.permissions.scopes import Scope, parse_scopes
-from restante.permissions.token_scopes import GRANTED
 from restante.tokens import decode_base64url
 
 

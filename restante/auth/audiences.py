@@ -3,26 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import StrEnum
 
 from restante.errors import RestanteError
-
-
-class Audience(StrEnum):
-    """The endpoints at which an access token is valid.
-
-    An API token is valid everywhere, and its requests must be signed if the tenant requires that.
-    An MCP token is valid only at /mcp, and an A2A token only under /a2a. These two need no
-    signature, because the protocols' clients cannot sign.
-    """
-
-    API = "api"
-    MCP = "mcp"
-    A2A = "a2a"
-
-    def build_url(self, issuer: str) -> str:
-        """Return the resource URL, which is also the token's `aud` claim."""
-        return issuer if self is Audience.API else f"{issuer}/{self.value}"
+from restante.models.auth import Audience
 
 
 class InvalidTarget(RestanteError):

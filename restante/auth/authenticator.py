@@ -22,11 +22,8 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
 from restante.auth import access_tokens, token_state
-from restante.auth.audiences import Audience
 from restante.auth.server_keys import TokenKeys
 from restante.auth.signatures import verify
 from restante.auth.signatures.errors import SignatureError
@@ -35,9 +32,10 @@ from restante.auth.signatures.signing_keys import SigningKeys, nonces_recorded_s
 from restante.cache import LRUCache
 from restante.errors import TenantSuspended, Unauthenticated
 from restante.ids import Prefix, decode_id
+from restante.models.accounts import PrincipalKind, Project, parse_protocols
+from restante.models.auth import DEVICE, Audience
 from restante.models.types import not_null
-from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.protocols import parse_protocols
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.permissions.token_scopes import expand_grants
 from restante.storage.transaction import Database, after_commit
@@ -122,8 +120,8 @@ class Authenticator:
         self._public_keys_lock = threading.Lock()
         self._tokens: LRUCache[bytes | access_tokens.Claims, _KnownToken] = LRUCache(MAX_CACHED)
         self._verifying_keys: LRUCache[tuple[bytes, bytes], VerifyingKey] = LRUCache(MAX_CACHED)
-        self._projects: LRUCache[bytes, tuple[bytes | None, Mapping[str, Project]]] = LRUCache(
-            MAX_CACHED
+        self._projects: LRUCache[bytes, tuple[bytes | None, Mapping[str, CachedProject]]] = (
+            LRUCache(MAX_CACHED)
         )
 
     def identify(self, token: str, audience: Audience = Audience.API) -> Caller:
@@ -306,7 +304,7 @@ class Authenticator:
             kind=claims.kind,
             id=claims.principal_id,
             name=account.name,
-            scopes=frozenset(expand_grants(lookup.find_granted_scopes(state), projects)),
+            scopes=frozenset(expand_grants(lookup.list_granted_scopes(state), projects)),
             projects=projects,
             must_sign=bool(account.require_signatures)
             and claims.kind is PrincipalKind.AGENT
@@ -318,7 +316,7 @@ class Authenticator:
 
     def _get_projects(
         self, session: Session, tenant_id: bytes, revision: bytes | None
-    ) -> Mapping[str, Project]:
+    ) -> Mapping[str, CachedProject]:
         """Return the tenant's projects as of `revision` or later. All its tokens share them."""
         cached = self._projects.get(tenant_id)
         if cached is None or revision is None or cached[0] != revision:
@@ -376,7 +374,7 @@ def reauthorize_streams(
     readable = {
         lookup.claims: [
             (not_null(state.account).tenant_id, scope.project)
-            for scope in lookup.find_granted_scopes(state)
+            for scope in lookup.list_granted_scopes(state)
             if isinstance(scope, ProjectScope) and scope.action is ScopeAction.READ
         ]
         for lookup in lookups
@@ -386,10 +384,8 @@ def reauthorize_streams(
     ids: defaultdict[tuple[bytes, str], list[bytes]] = defaultdict(list)
     if project_keys:
         tenants, slugs = (sorted(set(column)) for column in zip(*project_keys, strict=True))
-        query = (
-            _PROJECTS if "*" in slugs else _PROJECTS.where(models.accounts.Project.slug.in_(slugs))
-        )
-        for row in session.execute(query.where(models.accounts.Project.tenant_id.in_(tenants))):
+        query = _PROJECTS if "*" in slugs else _PROJECTS.where(Project.slug.in_(slugs))
+        for row in session.execute(query.where(Project.tenant_id.in_(tenants))):
             for slug in (row.slug, "*"):
                 ids[row.tenant_id, slug].append(row.project_id)
     return {
@@ -399,7 +395,7 @@ def reauthorize_streams(
 
 
 _PROJECTS = select(
-    models.accounts.Project.tenant_id,
-    models.accounts.Project.slug,
-    models.accounts.Project.project_id,
+    Project.tenant_id,
+    Project.slug,
+    Project.project_id,
 )

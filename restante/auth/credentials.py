@@ -7,22 +7,19 @@ take an `AdminCaller` also raise the errors of `AdminCaller.require`.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import insert, or_, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import Select, or_, select
+from sqlalchemy.orm import Session, contains_eager
 
-from restante import models
-from restante.accounts.clients import Client, find_client, lock_live_client
-from restante.accounts.enrollment import CLIENT_SECRET, add_client_secret
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import get_client, lock_live_client
+from restante.accounts.credentials import add_credential, mark_revoked
+from restante.accounts.enrollment import add_client_secret
 from restante.accounts.grants import get_grants
-from restante.accounts.members import AdminCaller
 from restante.audit.entries import Action
-from restante.auth.oauth.assertions import PUBLIC_JWK
 from restante.auth.oauth.refresh_tokens import extend_family, set_lost_at
 from restante.auth.signatures.jwk import (
     InvalidPublicKey,
@@ -31,39 +28,26 @@ from restante.auth.signatures.jwk import (
     validate_public_key,
 )
 from restante.errors import TooManyKeys, ValidationFailed
-from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.models.auth import Login
-from restante.models.types import AnySelect
-from restante.permissions.principal import PrincipalKind
+from restante.ids import Prefix, decode_id
+from restante.models.accounts import Client, PrincipalKind
+from restante.models.auth import CLIENT_SECRET, PUBLIC_JWK, Credential, Login
 from restante.permissions.roles import Permission
-from restante.permissions.token_scopes import GRANTED
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, count_rows, fetch_one
+from restante.storage.loading import count_rows, fetch_one, get_or_raise
 from restante.storage.pagination import Page, fetch_page
 
 _MAX_KID_LENGTH = 128
 
 
-def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]) -> bytes:
-    """Register a public key and return the id of the new credential.
+def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]) -> Credential:
+    """Register a public key and return the new credential.
 
     The key must be Ed25519, P-256, or RSA with at least 2048 bits.
 
     Raises:
         ValidationFailed: The key is weak, private or a published test key. It is not stored.
     """
-    stored = normalize_public_key(jwk)
-    credential_id = new_id()
-    session.execute(
-        insert(models.auth.Credential).values(
-            credential_id=credential_id,
-            principal_id=principal_id,
-            kind=PUBLIC_JWK,
-            public_jwk=json.dumps(stored),
-            created_at=database_now(session),
-        )
-    )
-    return credential_id
+    return add_credential(session, principal_id, PUBLIC_JWK, public_jwk=normalize_public_key(jwk))
 
 
 def normalize_public_key(jwk: Mapping[str, Any]) -> dict[str, str]:
@@ -87,41 +71,6 @@ MAX_SECRETS = 2
 MAX_PUBLIC_KEYS = 4
 
 
-@dataclass(frozen=True, slots=True)
-class Credential:
-    """A credential. `kind` is client_secret, public_jwk or device.
-
-    A device login has a `host`, an `expires_at` and its approved `scopes`.
-    A browser login is a device login whose `description` names its MCP or A2A client.
-    """
-
-    id: bytes
-    kind: str
-    created_at: datetime
-    public_jwk: dict[str, str] | None = None
-    host: str | None = None
-    expires_at: datetime | None = None
-    description: str | None = None
-    scopes: str | None = None
-    # Set only on a client secret that has just been created.
-    secret: str | None = field(default=None, repr=False)
-
-    public_id = PublicIdProperty(Prefix.KEY)
-
-    @property
-    def has_fixed_scopes(self) -> bool:
-        """Whether this is a login that does not follow its agent's grants."""
-        return self.scopes not in (None, GRANTED)
-
-    @property
-    def label(self) -> str:
-        """A name for people, such as "Device login on laptop". It contains a client's text."""
-        if self.description:
-            return f"Browser login ({self.description})"
-        name = {CLIENT_SECRET: "Client secret", PUBLIC_JWK: "Public key"}.get(self.kind)
-        return name or ("Device login" + (f" on {self.host}" if self.host else ""))
-
-
 def list_credentials(
     session: Session,
     admin: AdminCaller,
@@ -133,13 +82,13 @@ def list_credentials(
 ) -> Page[Credential]:
     """Return a page of live credentials, without secrets. Raises NotFound or PageTokenInvalid."""
     admin.require(Permission.AGENTS_READ)
-    client = find_client(session, admin.tenant_id, kind, public_id)
+    client = get_client(session, admin.tenant_id, kind, public_id)
     list_key = ("credentials", admin.tenant_id.hex(), client.public_id)
     query = _select_live(session, client.id)
     page = fetch_page(
-        session, query, list_key, by=models.auth.Credential.credential_id, limit=limit, token=token
+        session, query, list_key, by=Credential.credential_id, limit=limit, token=token
     )
-    return page.map(_CREDENTIALS.build)
+    return page.map(lambda row: row[0])
 
 
 def load_usable_credentials(
@@ -148,8 +97,8 @@ def load_usable_credentials(
     """Return each agent's live credentials, except for logins that their device has lost."""
     query = _select_live(session, *agent_ids).where(Login.lost_at.is_(None))
     found: dict[bytes, list[Credential]] = {agent_id: [] for agent_id in agent_ids}
-    for row in session.execute(query.add_columns(models.auth.Credential.principal_id)):
-        found[row.principal_id].append(_CREDENTIALS.build(row))
+    for credential in session.scalars(query):
+        found[credential.principal_id].append(credential)
     return found
 
 
@@ -158,45 +107,44 @@ def read_credential(
 ) -> Credential:
     """Return a credential, even if it is revoked or expired. Raises NotFound."""
     admin.require(Permission.CREDENTIALS_WRITE, Permission.AGENTS_READ)
-    client = find_client(session, admin.tenant_id, kind, public_id)
-    return _CREDENTIALS.one(session, _select_by_id(client, decode_id(Prefix.KEY, credential_id)))
+    client = get_client(session, admin.tenant_id, kind, public_id)
+    return _get_credential(session, client, credential_id)
 
 
 def add_secret(
     session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str
-) -> Credential:
-    """Create another client secret. Existing secrets stay valid.
+) -> tuple[Credential, str]:
+    """Create another client secret, and return its credential and the secret.
 
-    Only the returned credential contains the secret. The required permissions are those of
-    `add_key`.
+    Existing secrets stay valid. The required permissions are those of `add_key`.
 
     Raises:
         NotFound: The client does not exist.
         TooManyKeys: The client already has `MAX_SECRETS` live secrets.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = _select_live(session, client.id).where(models.auth.Credential.kind == CLIENT_SECRET)
+    live = _select_live(session, client.id).where(Credential.kind == CLIENT_SECRET)
     if count_rows(session, live) >= MAX_SECRETS:
         raise _limit_error(client, MAX_SECRETS, "client secrets")
-    raw_id = new_id()
-    secret = add_client_secret(session, client.id, credential_id=raw_id)
-    return replace(_audit_and_load(session, admin, client, raw_id, CLIENT_SECRET), secret=secret)
+    credential, secret = add_client_secret(session, client.id)
+    _audit(session, admin, Action.CREDENTIAL_CREATE, client, credential)
+    return credential, secret
 
 
 def rotate_secret(
     session: Session, admin: AdminCaller, kind: PrincipalKind, public_id: str, *, keep_old: bool
-) -> tuple[Credential, list[str]]:
+) -> tuple[Credential, str, list[str]]:
     """Create a client secret, and revoke all others with their tokens unless `keep_old` is set.
 
     Returns:
-        The new credential, and the public ids of the revoked ones.
+        The new credential, its secret, and the public ids of the revoked ones.
 
     Raises:
         NotFound: The client does not exist.
         TooManyKeys: `keep_old` is set, and the client already has `MAX_SECRETS` live secrets.
     """
     revoked = [] if keep_old else revoke_old_secrets(session, admin, kind, public_id, keep=0)
-    return add_secret(session, admin, kind, public_id), revoked
+    return *add_secret(session, admin, kind, public_id), revoked
 
 
 def revoke_old_secrets(
@@ -205,12 +153,10 @@ def revoke_old_secrets(
     """Revoke all client secrets but the `keep` newest, and return their public ids."""
     admin.require(Permission.CREDENTIALS_WRITE)
     client = lock_live_client(session, admin.tenant_id, kind, public_id)
-    query = _select_live(session, client.id).where(models.auth.Credential.kind == CLIENT_SECRET)
+    query = _select_live(session, client.id).where(Credential.kind == CLIENT_SECRET)
     # Ids come from the clocks of different hosts, but `created_at` comes from the database.
-    query = query.order_by(
-        models.auth.Credential.created_at.desc(), models.auth.Credential.credential_id.desc()
-    )
-    revoked = [old.public_id for old in _CREDENTIALS.all(session, query)[keep:]]
+    query = query.order_by(Credential.created_at.desc(), Credential.credential_id.desc())
+    revoked = [old.public_id for old in session.scalars(query).all()[keep:]]
     for credential_id in revoked:
         revoke_credential(session, admin, kind, public_id, credential_id)
     return revoked
@@ -235,8 +181,8 @@ def add_key(
         ValidationFailed: The key is weak, a published test key or already registered.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = _select_live(session, client.id).where(models.auth.Credential.kind == PUBLIC_JWK)
-    keys = _CREDENTIALS.all(session, live)
+    live = _select_live(session, client.id).where(Credential.kind == PUBLIC_JWK)
+    keys = session.scalars(live).all()
     by_thumbprint = {thumbprint(key.public_jwk or {}): key for key in keys}
     duplicate = by_thumbprint.get(thumbprint(normalize_public_key(public_jwk)))
     if duplicate is not None:
@@ -247,8 +193,9 @@ def add_key(
         )
     if len(by_thumbprint) >= MAX_PUBLIC_KEYS:
         raise _limit_error(client, MAX_PUBLIC_KEYS, "public keys")
-    raw_id = add_client_key(session, client.id, public_jwk)
-    return _audit_and_load(session, admin, client, raw_id, PUBLIC_JWK)
+    credential = add_client_key(session, client.id, public_jwk)
+    _audit(session, admin, Action.CREDENTIAL_CREATE, client, credential)
+    return credential
 
 
 def extend_login(session: Session, admin: AdminCaller, agent_id: str, credential_id: str) -> bool:
@@ -257,11 +204,10 @@ def extend_login(session: Session, admin: AdminCaller, agent_id: str, credential
     The required permissions are those of `add_key`. Raises NotFound.
     """
     client = _lock_for_new_credential(session, admin, PrincipalKind.AGENT, agent_id)
-    login = _CREDENTIALS.one(session, _select_by_id(client, decode_id(Prefix.KEY, credential_id)))
+    login = _get_credential(session, client, credential_id)
     if not extend_family(session, login.id):
         return False
-    reason = f"{login.kind} {login.public_id}"
-    admin.record(session, Action.CREDENTIAL_EXTEND, client.public_id, reason=reason)
+    _audit(session, admin, Action.CREDENTIAL_EXTEND, client, login)
     return True
 
 
@@ -280,22 +226,20 @@ def revoke_credential(
         NotFound: The client or the credential does not exist.
     """
     admin.require(Permission.CREDENTIALS_REVOKE)
-    client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
+    client = get_client(session, admin.tenant_id, kind, public_id, locked=True)
     raw_id = decode_id(Prefix.KEY, credential_id)
     conditions = (
-        models.auth.Credential.credential_id == raw_id,
-        models.auth.Credential.principal_id == client.id,
+        Credential.credential_id == raw_id,
+        Credential.principal_id == client.id,
     )
-    query = select(models.auth.Credential.kind, models.auth.Credential.revoked_at).where(
-        *conditions
-    )
+    query = select(Credential.kind, Credential.revoked_at).where(*conditions)
     row = fetch_one(session, query.with_for_update())  # A refresh also locks this row first.
     set_lost_at(session, raw_id, None)
     if row.revoked_at is not None:
         revoked_at: datetime = row.revoked_at
         return revoked_at
     now = database_now(session)
-    session.execute(update(models.auth.Credential).where(*conditions).values(revoked_at=now))
+    mark_revoked(session, Credential.credential_id == raw_id, now)
     reason = f"{row.kind} {credential_id}"
     admin.record(session, Action.CREDENTIAL_REVOKE, client.public_id, reason=reason)
     return now
@@ -320,37 +264,27 @@ def _limit_error(client: Client, limit: int, noun: str) -> TooManyKeys:
     )
 
 
-def _audit_and_load(
-    session: Session, admin: AdminCaller, client: Client, raw_id: bytes, kind: str
-) -> Credential:
-    name = encode_id(Prefix.KEY, raw_id)
-    admin.record(session, Action.CREDENTIAL_CREATE, client.public_id, reason=f"{kind} {name}")
-    return _CREDENTIALS.one(session, _select_by_id(client, raw_id))
+def _audit(
+    session: Session, admin: AdminCaller, action: Action, client: Client, credential: Credential
+) -> None:
+    reason = f"{credential.kind} {credential.public_id}"
+    admin.record(session, action, client.public_id, reason=reason)
 
 
-_EXPIRES_AT = Login.expires_at
-_CREDENTIALS = RowLoader(
-    Credential,
-    models.auth.Credential.__table__,
-    host=Login.host,
-    expires_at=_EXPIRES_AT,
-    scopes=Login.scopes,
-)
-_SELECT = _CREDENTIALS.select().outerjoin(
-    Login, Login.family_id == models.auth.Credential.credential_id
-)
+def _select_credentials() -> Select[Credential]:
+    return select(Credential).outerjoin(Credential.login).options(contains_eager(Credential.login))
 
 
-def _select_by_id(client: Client, raw_id: bytes | None) -> AnySelect:
-    return _SELECT.where(
-        models.auth.Credential.principal_id == client.id,
-        models.auth.Credential.credential_id == raw_id,
+def _get_credential(session: Session, client: Client, public_id: str) -> Credential:
+    has_id = Credential.credential_id == decode_id(Prefix.KEY, public_id)
+    return get_or_raise(
+        session, _select_credentials().where(has_id, Credential.principal_id == client.id)
     )
 
 
-def _select_live(session: Session, *client_ids: bytes) -> AnySelect:
-    return _SELECT.where(
-        models.auth.Credential.principal_id.in_(client_ids),
-        models.auth.Credential.revoked_at.is_(None),
-        or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
+def _select_live(session: Session, *client_ids: bytes) -> Select[Credential]:
+    return _select_credentials().where(
+        Credential.principal_id.in_(client_ids),
+        Credential.revoked_at.is_(None),
+        or_(Login.expires_at.is_(None), database_now(session) < Login.expires_at),
     )

@@ -15,10 +15,10 @@ import time
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 
-from cachetools import LRUCache
 from sqlalchemy import bindparam, case, delete, insert, select, update
 from sqlalchemy.orm import Session
 
+from restante.cache import LRUCache
 from restante.egress.addresses import get_network
 from restante.errors import RateLimited
 from restante.models.auth import FailedAttempt
@@ -54,10 +54,10 @@ class RateLimiter:
             return
         with self._lock:
             now = self._clock()
-            tokens, updated_at = self._buckets.get(key, (self._capacity, now))
+            tokens, updated_at = self._buckets.get(key) or (self._capacity, now)
             tokens = min(self._capacity, tokens + (now - updated_at) * self.per_second)
             allowed = tokens >= 1
-            self._buckets[key] = (tokens - 1 if allowed else tokens, now)
+            self._buckets.put(key, (tokens - 1 if allowed else tokens, now))
         if not allowed:
             raise RateLimited(retry_after_seconds=math.ceil((1 - tokens) / self.per_second))
 

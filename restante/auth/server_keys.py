@@ -14,7 +14,6 @@ import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from enum import StrEnum
 from typing import Any
 
 from joserfc.jwk import OKPKey
@@ -23,56 +22,28 @@ from sqlalchemy import (
     Row,
     SQLColumnExpression,
     bindparam,
-    delete,
-    insert,
     or_,
     select,
-    update,
 )
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditContext
 from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, sign
-from restante.auth.audiences import Audience
 from restante.context import KeySchedule
 from restante.crypto import Encryptor
 from restante.errors import NotFound
 from restante.ids import new_id
+from restante.models.auth import Audience, KeyPurpose, ServerKey
 from restante.models.database import DatabaseEpoch
 from restante.permissions.scopes import Scope
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.loading import RowLoader
 
 PUBLICATION_DELAY = timedelta(seconds=330)
 """How long a key is published before it signs: the key set's 300 s cache lifetime plus a margin."""
 VERIFY_GRACE = timedelta(seconds=LIFETIME_SECONDS + 60)
 """How long a key still verifies after it stops signing: a token's lifetime plus a margin."""
-
-
-class KeyPurpose(StrEnum):
-    """The kind of message that a server key signs. A key is never accepted for another purpose."""
-
-    TOKEN = "token"
-    WEBHOOK = "webhook"
-
-
-@dataclass(frozen=True, slots=True)
-class ServerKey:
-    """The public part of a server key. `signs_until` and `verifies_until` are None until rotation."""
-
-    kid: str
-    purpose: KeyPurpose
-    public_jwk: str
-    created_at: datetime
-    signs_until: datetime | None
-    verifies_until: datetime | None
-
-    def may_sign(self, now: datetime) -> bool:
-        """Return whether the key signs now, or will sign once the older keys have stopped."""
-        return self.signs_until is None or self.signs_until > now
 
 
 class ServerKeys:
@@ -118,30 +89,29 @@ class ServerKeys:
         kid = key.thumbprint()
         common = {"kid": kid, "alg": ALGORITHM, "use": "sig"}
         private = json.dumps({**key.as_dict(private=True), **common}).encode()
-        session.execute(
-            insert(models.auth.ServerKey).values(
+        session.add(
+            ServerKey(
                 kid=kid,
-                purpose=self.purpose.value,
+                purpose=self.purpose,
                 algorithm=ALGORITHM,
                 public_jwk=json.dumps({**key.as_dict(private=False), **common}),
                 private_encrypted=self._encryptor.encrypt(private, kid),
                 created_at=now,
             )
         )
+        session.flush()
         return kid, key
 
-    def retire(self, session: Session, kids: Collection[str], now: datetime) -> None:
+    def retire(self, session: Session, keys: Iterable[ServerKey], now: datetime) -> None:
         """Schedule the end of the given keys.
 
         They sign until a successor created now has reached every cache, and verify for
         `VERIFY_GRACE` after that.
         """
-        signs_until = now + PUBLICATION_DELAY
-        session.execute(
-            update(models.auth.ServerKey)
-            .where(models.auth.ServerKey.kid.in_(sorted(kids)))
-            .values(signs_until=signs_until, verifies_until=signs_until + VERIFY_GRACE)
-        )
+        for key in keys:
+            key.signs_until = now + PUBLICATION_DELAY
+            key.verifies_until = key.signs_until + VERIFY_GRACE
+        session.flush()
 
     def _find_active_row(self, session: Session, now: datetime) -> Row[str, bytes] | None:
         return session.execute(_ACTIVE_KEY, {"purpose": self.purpose.value, "now": now}).first()
@@ -161,13 +131,11 @@ def list_server_keys(
     session: Session, now: datetime, purposes: Collection[KeyPurpose] = tuple(KeyPurpose)
 ) -> list[ServerKey]:
     """Return the unexpired keys for the given purposes, oldest first."""
-    query = _KEYS.select().where(
-        models.auth.ServerKey.purpose.in_([purpose.value for purpose in purposes]),
-        _null_or_after(models.auth.ServerKey.verifies_until, now),
+    query = select(ServerKey).where(
+        ServerKey.purpose.in_(purposes),
+        _null_or_after(ServerKey.verifies_until, now),
     )
-    return _KEYS.all(
-        session, query.order_by(models.auth.ServerKey.created_at, models.auth.ServerKey.kid)
-    )
+    return list(session.scalars(query.order_by(ServerKey.created_at, ServerKey.kid)))
 
 
 def _null_or_after(
@@ -176,15 +144,14 @@ def _null_or_after(
     return or_(column.is_(None), column > now)
 
 
-_KEYS = RowLoader(ServerKey, models.auth.ServerKey.__table__)
 _ACTIVE_KEY = (
-    select(models.auth.ServerKey.kid, models.auth.ServerKey.private_encrypted)
+    select(ServerKey.kid, ServerKey.private_encrypted)
     .where(
-        models.auth.ServerKey.purpose == bindparam("purpose"),
-        _null_or_after(models.auth.ServerKey.signs_until, bindparam("now")),
-        _null_or_after(models.auth.ServerKey.verifies_until, bindparam("now")),
+        ServerKey.purpose == bindparam("purpose"),
+        _null_or_after(ServerKey.signs_until, bindparam("now")),
+        _null_or_after(ServerKey.verifies_until, bindparam("now")),
     )
-    .order_by(models.auth.ServerKey.created_at, models.auth.ServerKey.kid)
+    .order_by(ServerKey.created_at, ServerKey.kid)
     .limit(1)
 )
 
@@ -221,12 +188,12 @@ def rotate_keys(
 
 def rotate_due_keys(session: Session, schedule: KeySchedule) -> int:
     """Rotate keys that are older than the schedule allows, and return how many. Safe to race."""
-    if not _find_due_purposes(session, schedule, database_now(session)):
+    if not _list_due_purposes(session, schedule, database_now(session)):
         return 0
     lock_keys(session)
     now = database_now(session)
     # Another process may have rotated them before we got the lock.
-    due = _find_due_purposes(session, schedule, now)
+    due = _list_due_purposes(session, schedule, now)
     for purpose in due:
         _create_successor(session, schedule.secret_keys, purpose, now=now, audit=SERVER)
     return len(due)
@@ -252,7 +219,8 @@ def remove_server_key(
             f"No active key has the ID {kid}. Active keys: "
             f"{', '.join(k.kid for k in keys) or 'none'}."
         )
-    session.execute(delete(models.auth.ServerKey).where(models.auth.ServerKey.kid == kid))
+    session.delete(removed)
+    session.flush()
     record(session, None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")
     remaining = [
         k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)
@@ -261,7 +229,7 @@ def remove_server_key(
     if not any(key.signs_until is None for key in remaining):
         # Keys that were about to stop signing continue until the new successor has been published.
         server_keys = ServerKeys(secret_keys, removed.purpose)
-        server_keys.retire(session, [key.kid for key in remaining], now)
+        server_keys.retire(session, remaining, now)
         created.append(server_keys.create(session, now)[0])
     return RotationResult(tuple(created), tuple(list_server_keys(session, now)), now)
 
@@ -275,7 +243,7 @@ def _create_successor(
     audit: AuditContext,
 ) -> str:
     keys = ServerKeys(secret_keys, purpose)
-    old = [key.kid for key in keys.list_live(session, now) if key.signs_until is None]
+    old = [key for key in keys.list_live(session, now) if key.signs_until is None]
     if old:
         # This fails unless our secret keys match those of the servers.
         keys.get_signing_key(session, now)
@@ -285,7 +253,7 @@ def _create_successor(
     return kid
 
 
-def _find_due_purposes(session: Session, schedule: KeySchedule, now: datetime) -> list[KeyPurpose]:
+def _list_due_purposes(session: Session, schedule: KeySchedule, now: datetime) -> list[KeyPurpose]:
     return sorted(
         key.purpose
         for key in list_server_keys(session, now)

@@ -14,10 +14,10 @@ from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
+from restante.models.accounts import PrincipalKind
+from restante.models.auth import GRANTED
 from restante.models.notifications import SubscribeTicket
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scopes
-from restante.permissions.token_scopes import GRANTED
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret

@@ -16,14 +16,13 @@ from sqlalchemy import bindparam, func, literal_column, null, or_, select, union
 from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
-from restante.models.accounts import Client, GrantedScope, Tenant
+from restante.models.accounts import Client, GrantedScope, Tenant, TenantStatus
 from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
 from restante.models.database import DatabaseEpoch
-from restante.models.types import AnySelect
+from restante.models.types import AnySelect, as_stored
 from restante.permissions.scopes import ProjectScope, Scope, parse_scopes
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.statements import CompiledStatement
-from restante.storage.tenant_status import TenantStatus
 
 KEY_REMOVED = "key_removed"
 PRINCIPAL_GONE = "principal_gone"
@@ -99,7 +98,7 @@ class TokenLookup:
             return "token_revoked"
         return None if account.tenant_status == TenantStatus.ACTIVE else TENANT_SUSPENDED
 
-    def find_granted_scopes(self, state: TokenState) -> list[Scope]:
+    def list_granted_scopes(self, state: TokenState) -> list[Scope]:
         """Return the token's scopes that the principal's grants still cover.
 
         For a token that follows the grants, these are the grants, whose project may be `*`.
@@ -224,14 +223,14 @@ _ACCOUNTS: AnySelect = (
         Client.name,
         Client.principal_id,
         Client.tenant_id,
-        Client.kind,
-        Client.status,
+        as_stored(Client.kind),
+        as_stored(Client.status),
         Client.answered_by_people,
         Credential.revoked_at.is_(None).label("unrevoked"),
         Credential.kind.label("credential_kind"),
         Tenant.require_signatures,
-        Tenant.protocols,
-        Tenant.status.label("tenant_status"),
+        as_stored(Tenant.protocols),
+        as_stored(Tenant.status).label("tenant_status"),
         Tenant.projects_revision,
         utc_now().label("at"),
     )

@@ -16,14 +16,13 @@ from typing import Any
 from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action, AuditOutcome
 from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.publishing.presence import get_presences
-from restante.models.accounts import Client
+from restante.models.accounts import Client, ClientStatus
 from restante.models.audit import AuditEntry
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.permissions.roles import Permission

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.bulk.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.models.inbox import EventFailure

@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import delete, func, insert, literal, select, true, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.bulk import jobs
 from restante.ids import Prefix, encode_id

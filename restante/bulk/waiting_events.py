@@ -11,7 +11,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import lookup_client
+from restante.accounts.clients import find_client
 from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
@@ -21,7 +21,7 @@ from restante.inbox.envelope import has_field
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import (
     EventContent,
     Inbox,
@@ -32,7 +32,7 @@ from restante.models.inbox import (
 )
 from restante.models.sources import Source
 from restante.models.types import AnySelect
-from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
+from restante.permissions.principal import CLIENT_KINDS
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
 from restante.storage.clock import database_now, format_timestamp
 
@@ -79,7 +79,7 @@ def check_names(session: Session, tenant_id: bytes, filters: WaitingFilter) -> N
         ValidationFailed: The producer is ambiguous.
     """
     recipient, project, producer = filters.recipient, filters.project, filters.producer
-    if recipient and lookup_client(session, tenant_id, PrincipalKind.AGENT, recipient) is None:
+    if recipient and find_client(session, tenant_id, PrincipalKind.AGENT, recipient) is None:
         raise NotFound(f"No agent in this tenant has the ID or name {recipient!r}.")
     if project and project not in load_projects(session, tenant_id):
         raise NotFound(f"No project in this tenant has the slug {project!r}.")
@@ -93,7 +93,7 @@ def _is_known_producer(session: Session, tenant_id: bytes, address: str) -> bool
     public_id = _resolve_producer(session, tenant_id, address)
     for kind in CLIENT_KINDS:
         if decode_id(kind.prefix, public_id) is not None:
-            return lookup_client(session, tenant_id, kind, public_id) is not None
+            return find_client(session, tenant_id, kind, public_id) is not None
     # Other IDs cannot be checked. For example, the events of a deleted source keep its ID.
     return public_id == SERVER_PRODUCER["id"] or _PUBLIC_ID.fullmatch(public_id) is not None
 

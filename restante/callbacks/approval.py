@@ -17,7 +17,7 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditOutcome

@@ -19,7 +19,7 @@ import orjson
 from sqlalchemy import Row, false, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action
 from restante.callbacks import callbacks

@@ -15,7 +15,7 @@ from sqlalchemy import and_, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.callbacks.circuit_breaker import Circuit
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.errors import CallbackConflict

@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import AuditContext
 from restante.callbacks import approval, registration
 from restante.callbacks.callbacks import (

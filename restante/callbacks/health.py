@@ -14,7 +14,7 @@ from itertools import dropwhile, takewhile
 from sqlalchemy import bindparam, select, true
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.callbacks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.callbacks.callbacks import Callback, NetworkCause, Status, list_for_review
 from restante.callbacks.scheduler import load_delivery_permissions

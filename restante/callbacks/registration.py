@@ -9,6 +9,7 @@ A suspension drops no events: undelivered events stay in the inbox for the agent
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -27,11 +28,11 @@ from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_sec
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
-from restante.errors import CallbackConflict, CallbackRefused
+from restante.errors import CallbackConflict, CallbackRefused, NotFound
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
 from restante.models.callbacks import Callback, CallbackAttempt
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows
@@ -191,10 +192,23 @@ def change_secret(
 def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> None:
     """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
     hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    _mark_removed(session, hook)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_REMOVE, hook.public_id)
+
+
+def remove_agent_callbacks(session: Session, tenant_id: bytes, agent_id: bytes) -> None:
+    """Remove all callbacks of an agent that is being removed."""
+    is_live = Callback.agent_id == agent_id, Callback.removed_at.is_(None)
+    for callback_id in sorted(session.scalars(select(Callback.callback_id).where(*is_live))):
+        with suppress(NotFound):  # The agent has just removed it.
+            _mark_removed(session, callbacks.lock_callback(session, tenant_id, callback_id))
+
+
+def _mark_removed(session: Session, hook: callbacks.Callback) -> None:
     now = database_now(session)
     callbacks.update_callback(
         session,
-        callback_id,
+        hook.id,
         status=hook.status_after(callbacks.CallbackTransition.REMOVE).value,
         changed_at=now,
         removed_at=now,
@@ -202,8 +216,7 @@ def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: Aud
         lease_generation=Callback.lease_generation + 1,
         **UNSCHEDULED_COLUMNS,
     )
-    delete_secrets(session, callback_id)
-    record(session, agent.tenant_id, audit, Action.CALLBACK_REMOVE, hook.public_id)
+    delete_secrets(session, hook.id)
 
 
 def describe_url_error(error: CallbackRefused) -> str:
@@ -279,7 +292,7 @@ def prepare_suspension(
     }
 
 
-def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Project | None:
+def _choose_notice_project(session: Session, hook: callbacks.Callback) -> CachedProject | None:
     """Choose a project that the agent can read, preferring the callback's own projects."""
     permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
     if permissions is None:
@@ -291,7 +304,7 @@ def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Projec
 
 
 def _append_suspension_event(
-    session: Session, hook: callbacks.Callback, project: Project, reason: str, now: datetime
+    session: Session, hook: callbacks.Callback, project: CachedProject, reason: str, now: datetime
 ) -> None:
     envelope = {
         "project": project.slug,

@@ -22,9 +22,9 @@ from restante import models
 from restante.accounts.projects import load_projects
 from restante.callbacks import circuit_breaker
 from restante.callbacks.callbacks import CALLBACKS, Callback, CallbackMode, Status, select_callbacks
-from restante.models.accounts import Client, GrantedScope
+from restante.models.accounts import Client, GrantedScope, PrincipalKind
 from restante.notifications.tailer import SweepResult, sweep_inboxes
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
 from restante.permissions.token_scopes import effective_scopes
 from restante.storage.clock import database_now
@@ -110,7 +110,9 @@ class DeliveryPermissions:
 
     agent: Principal
 
-    def projects(self, mode: CallbackMode, slugs: Collection[str] | None) -> tuple[Project, ...]:
+    def projects(
+        self, mode: CallbackMode, slugs: Collection[str] | None
+    ) -> tuple[CachedProject, ...]:
         """Return the projects whose events a callback may receive or be notified of."""
         actions = (
             (ScopeAction.CLAIM,)

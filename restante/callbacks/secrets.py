@@ -15,7 +15,7 @@ from hashlib import sha256
 from sqlalchemy import delete, insert, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.callbacks.callbacks import lock_callback
 from restante.crypto import Encryptor

@@ -11,7 +11,7 @@ from sqlalchemy import ColumnElement, Row, select
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import load_project_slugs
 from restante.coordination.assignments import AssignmentState
 from restante.coordination.routing import list_decisions

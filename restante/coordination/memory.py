@@ -27,8 +27,9 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
 from restante.inbox.publishing.recipients import check_recipients
+from restante.models.accounts import PrincipalKind
 from restante.models.coordination import AgentMemory, MemoryEntry
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows, insert_many
@@ -253,7 +254,7 @@ class Delete:
 class KeyWrite:
     """A change to one key. The writer must already be authorised for `project`."""
 
-    project: Project
+    project: CachedProject
     key: str
     change: Put | Merge | Delete
     expect: Precondition | None = None
@@ -270,7 +271,7 @@ def write_action(writer: Principal, agent_id: bytes | None) -> ScopeAction:
     return ScopeAction.MEMORY if is_owner else ScopeAction.PEER_MEMORY
 
 
-def require_writable_project(writer: Principal, agent_id: bytes | None, slug: str) -> Project:
+def require_writable_project(writer: Principal, agent_id: bytes | None, slug: str) -> CachedProject:
     """Return the project `slug` if `writer` may write the memory of `agent_id` in it.
 
     Raises:
@@ -283,7 +284,7 @@ def require_writable_project(writer: Principal, agent_id: bytes | None, slug: st
     return writer.require(write_action(writer, agent_id), slug)
 
 
-def may_read(reader: Principal, agent_id: bytes, project: Project) -> bool:
+def may_read(reader: Principal, agent_id: bytes, project: CachedProject) -> bool:
     """Return whether `reader` may see values in the memory of `agent_id` in this project."""
     return reader.id == agent_id and project in reader.allowed_projects(ScopeAction.READ)
 

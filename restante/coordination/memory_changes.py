@@ -21,7 +21,7 @@ from restante.coordination.memory import StoredEntry
 from restante.errors import CursorGone
 from restante.ids import Prefix, encode_id
 from restante.models.coordination import AgentMemory, MemoryEntry
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.storage.loading import change_rows
 from restante.storage.prune import retention_cutoff
 from restante.storage.tenant_status import not_suspended
@@ -55,7 +55,7 @@ def get_revision_range(session: Session, agent_id: bytes) -> RevisionRange:
 def read_changes(
     session: Session,
     agent: Principal,
-    projects: Sequence[Project],
+    projects: Sequence[CachedProject],
     *,
     after_revision: int | None,
     limit: int,
@@ -80,7 +80,7 @@ def read_changes(
 def read_memory_page(
     session: Session,
     agent_id: bytes,
-    projects: Sequence[Project],
+    projects: Sequence[CachedProject],
     revisions: RevisionRange,
     *,
     after: int,

@@ -8,14 +8,14 @@ from datetime import datetime
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import load_project_slugs, load_projects
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
+from restante.models.accounts import Client
 from restante.models.coordination import MemoryEntry
 from restante.permissions.roles import Permission
 from restante.storage.loading import RowLoader

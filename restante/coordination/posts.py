@@ -21,8 +21,9 @@ from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.accounts import PrincipalKind
 from restante.models.coordination import RoomMember, RoomPost
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.loading import RowLoader

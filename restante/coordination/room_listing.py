@@ -11,7 +11,7 @@ from sqlalchemy import Row, func, or_, select
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.coordination.rooms import ROOMS, Room
 from restante.ids import Prefix, encode_id

@@ -19,8 +19,9 @@ from restante.errors import NotFound, ValidationFailed
 from restante.ids import new_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
+from restante.models.accounts import PrincipalKind
 from restante.models.coordination import RoomPost
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.loading import RowLoader, change_rows, fetch_one, insert_many
@@ -46,7 +47,7 @@ class Room:
     """A room. `last_number` is its latest post's number, or 0. `created_by` is a public id."""
 
     id: bytes
-    project: Project
+    project: CachedProject
     name: str
     created_by: str
     created_at: datetime
@@ -268,7 +269,7 @@ def _has_tenant_scope(caller: Principal, action: ScopeAction) -> bool:
     return caller.has(_TENANT_SCOPES[action])
 
 
-def _accessible_projects(caller: Principal, action: ScopeAction) -> dict[bytes, Project]:
+def _accessible_projects(caller: Principal, action: ScopeAction) -> dict[bytes, CachedProject]:
     has_all = _has_tenant_scope(caller, action)
     projects = caller.projects.values() if has_all else caller.allowed_projects(action)
     return {project.id: project for project in projects}

@@ -40,7 +40,7 @@ class CandidateAgentRow(Protocol):
 
     principal_id: bytes
     status: str
-    capabilities: str | None
+    capabilities: tuple[str, ...]
     paused: bool
     answered_by_people: bool
     last_seen_at: datetime | None
@@ -202,7 +202,7 @@ def _ineligibility_reason(
 
 
 def _capable(row: CandidateAgentRow, capability: str | None) -> bool:
-    return capability is None or capability in json.loads(row.capabilities or "[]")
+    return capability is None or capability in row.capabilities
 
 
 class RoutingPolicy(StrEnum):

@@ -16,8 +16,8 @@ import orjson
 from sqlalchemy import ColumnElement, delete, func, or_, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.accounts.clients import ClientStatus, find_client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import get_client
 from restante.audit.entries import Action
 from restante.bulk.jobs import BulkAction, JobState, insert_job
 from restante.bulk.runner import ScanProgress
@@ -29,7 +29,7 @@ from restante.inbox import rows
 from restante.inbox.cancel import cancel_for_removal
 from restante.inbox.reports import SERVER_PRODUCER
 from restante.models.a2a import A2ATask
-from restante.models.accounts import Client
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import Credential, DeviceAuthorization, Login
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback, CallbackResponse, CallbackSecret
@@ -45,7 +45,6 @@ from restante.models.inbox import (
     SupersedeKey,
 )
 from restante.models.schedules import Schedule
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.schedules.template import load_template
 
@@ -63,7 +62,7 @@ def start_agent_erasure(session: Session, admin: AdminCaller, public_id: str, re
     """
     admin.require(Permission.DATA_ERASE)
     tenant_id = admin.tenant_id
-    agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id, locked=True)
+    agent = get_client(session, tenant_id, PrincipalKind.AGENT, public_id, locked=True)
     if agent.status is not ClientStatus.REMOVED:
         raise ValidationFailed.at(
             "agent_id",

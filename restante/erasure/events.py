@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, lock_task
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.coordination.assignments import OPEN_STATES, AssignmentState
 from restante.coordination.rerouting import end_assignment, lock_assignment

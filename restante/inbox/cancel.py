@@ -17,7 +17,7 @@ from sqlalchemy import or_, select, union_all
 from sqlalchemy.orm import Session
 
 from restante import lifecycle
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.ids import Prefix, encode_id

@@ -9,8 +9,7 @@ from typing import NamedTuple
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import locks, rows, timeline, timers, transitions
@@ -18,6 +17,7 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import State, Trigger, effective_state
+from restante.models.accounts import Client
 from restante.models.inbox import EventFailure, InboxEvent, ScheduledEvent
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now

@@ -8,7 +8,7 @@ from datetime import datetime
 import orjson
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import rows

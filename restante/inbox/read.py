@@ -22,7 +22,7 @@ from restante.inbox.envelope import SerializableEventRow, serialize_event
 from restante.inbox.summary import check_cursor, next_poll_ms, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.models.inbox import EventContent, Inbox, InboxEvent
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.transaction import RetryTransaction
@@ -49,7 +49,7 @@ class ReadRequest:
         open_only: Leave out completed, cancelled and expired events.
     """
 
-    projects: tuple[Project, ...]
+    projects: tuple[CachedProject, ...]
     after_cursor: int | None = None
     limit: int = 10
     open_only: bool = False

@@ -16,7 +16,7 @@ from restante.accounts.projects import load_project
 from restante.context import context
 from restante.inbox.envelope import EventOptions
 from restante.lifecycle import LockedEvent, Trigger
-from restante.permissions.principal import Project
+from restante.permissions.principal import CachedProject
 from restante.storage.transaction import TransactionLocal
 
 DEFAULT_DELAYS_SECONDS = (5, 50, 8 * 60, 60 * 60)
@@ -25,7 +25,7 @@ DEFAULT_JITTER = 0.2
 SHORT_BACKOFF = (5.0, 900.0)
 """The default for expired leases and assignments, where another consumer or agent can take over."""
 
-_PROJECTS: TransactionLocal[dict[bytes, Project]] = TransactionLocal()
+_PROJECTS: TransactionLocal[dict[bytes, CachedProject]] = TransactionLocal()
 
 
 class RetryPolicy(NamedTuple):
@@ -37,7 +37,7 @@ class RetryPolicy(NamedTuple):
 
 def choose_policy(
     session: Session,
-    project: Project,
+    project: CachedProject,
     max_attempts: int | None = None,
     backoff: tuple[float, float] | None = None,
 ) -> RetryPolicy:

@@ -15,7 +15,7 @@ from restante.lifecycle import PENDING_STATES, ClaimEnd, State
 from restante.models.inbox import InboxEvent, LeaseEntry, Presence, QueueEntry, ScheduledEvent
 from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import NODE_TIMEOUT
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante.storage.numbering import load_numbering
@@ -46,7 +46,7 @@ def iter_ranks(
 def load_stats(
     session: Session,
     agent: Principal,
-    projects: Sequence[Project] | None = None,
+    projects: Sequence[CachedProject] | None = None,
     *,
     last_claim: bool = False,
 ) -> dict[str, Any]:
@@ -86,7 +86,7 @@ def load_stats(
 
 
 def load_last_claim(
-    session: Session, recipient_id: bytes, projects: Sequence[Project]
+    session: Session, recipient_id: bytes, projects: Sequence[CachedProject]
 ) -> datetime | None:
     """Return when the agent last took one of its newest 10,000 events, or None.
 
@@ -114,7 +114,7 @@ def load_last_claim(
 
 
 def oldest_pending_at(
-    session: Session, recipient_id: bytes, projects: Sequence[Project]
+    session: Session, recipient_id: bytes, projects: Sequence[CachedProject]
 ) -> datetime | None:
     """Return when the oldest pending event became available. Reads one event per rank."""
     lowest = [
@@ -134,7 +134,7 @@ def oldest_pending_at(
 
 
 def _count_by_state(
-    session: Session, recipient_id: bytes, projects: Sequence[Project]
+    session: Session, recipient_id: bytes, projects: Sequence[CachedProject]
 ) -> dict[State, int]:
     parts = []
     for project in projects:

@@ -8,13 +8,13 @@ from typing import NamedTuple
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, find_client
+from restante.accounts.clients import get_client
 from restante.ids import Prefix, encode_id
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.lifecycle import ENDED_STATES
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, InboxOutage
 from restante.models.types import not_null
-from restante.permissions.principal import PrincipalKind
 
 
 class StuckEvent(NamedTuple):
@@ -45,7 +45,7 @@ def list_stuck_events(
         StuckEvent(
             encode_id(Prefix.EVENT, event_id),
             not_null(first_claimed_at),
-            find_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id)),
+            get_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id)),
             reason,
         )
         for event_id, first_claimed_at, agent_id, reason in session.execute(query).all()

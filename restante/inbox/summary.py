@@ -16,14 +16,14 @@ from typing import Any, NamedTuple, Protocol
 from sqlalchemy import BindParameter, ColumnElement, bindparam, case, func, literal, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
+from restante.accounts.throttle import THROTTLE_COLUMNS
 from restante.context import context
 from restante.errors import CursorGone, NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox import timers
 from restante.inbox.rows import select_by_pk
 from restante.lifecycle import State
-from restante.models.accounts import Client
+from restante.models.accounts import Client, Throttle
 from restante.models.inbox import (
     ArchivedEvent,
     Inbox,
@@ -34,7 +34,7 @@ from restante.models.inbox import (
     TimerEntry,
 )
 from restante.models.types import Number
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.numbering import load_numbering
@@ -86,7 +86,7 @@ class SummaryQuery(NamedTuple):
     """An inbox, the projects whose claimable events to count, and the cap on each count."""
 
     recipient_id: bytes
-    projects: Sequence[Project]
+    projects: Sequence[CachedProject]
     cap: int = COUNT_CAP
     count_in_flight: bool = False
 
@@ -104,7 +104,7 @@ class InboxSummary(NamedTuple):
     throttle: Throttle
     in_flight: int | None
     claimable_count: int
-    claimable_projects: tuple[Project, ...]
+    claimable_projects: tuple[CachedProject, ...]
     has_locked_timers: bool = False
 
     @property
@@ -176,7 +176,7 @@ def next_poll_ms(
 
 
 def refresh_summary(
-    session: Session, agent: Principal, projects: Sequence[Project]
+    session: Session, agent: Principal, projects: Sequence[CachedProject]
 ) -> InboxSummary:
     """Run an inbox's due timers and return its summary. Raises NotFound if there is no such inbox."""
     return refresh_summaries(session, [SummaryQuery(agent.id, projects)])[agent.id]
@@ -238,7 +238,7 @@ def _split_row(row: tuple[Any, ...]) -> InboxStateRow:
 def _build_summary(
     session: Session,
     row: InboxStateRow,
-    counts: Sequence[tuple[Project, int]],
+    counts: Sequence[tuple[CachedProject, int]],
     *,
     has_locked_timers: bool,
 ) -> InboxSummary:

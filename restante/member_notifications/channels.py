@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from enum import StrEnum
-from typing import Any
 
 import orjson
-from sqlalchemy import delete, insert, update
+from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import Member, lock_member
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.crypto import Encryptor
@@ -21,9 +17,10 @@ from restante.egress.errors import BlockReason, EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.egress.url import parse_url
 from restante.errors import ValidationFailed
-from restante.models.members import MemberChannel
+from restante.members.accounts import lock_member
+from restante.models.members import Member, MemberChannel, MessageFormat
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows
+from restante.storage.loading import change_rows
 
 ENCRYPTION_PURPOSE = "member-channel"
 MAX_TOKEN_LENGTH = 1_024
@@ -35,47 +32,19 @@ ALLOW_HINT = (
 )
 
 
-class MessageFormat(StrEnum):
-    """The kind of request that the receiver expects."""
-
-    NTFY = "ntfy"
-    SLACK = "slack"
-
-
-@dataclass(frozen=True, slots=True)
-class Channel:
-    """A member's notification settings and their state. `id` is the member's ID."""
-
-    id: bytes
-    format: MessageFormat
-    destination_encrypted: bytes = field(repr=False)
-    saved_at: datetime
-    history: bytes
-    due_at: datetime
-    attempted_at: datetime | None
-    failures: int
-    result_at: datetime | None
-    error: str | None
-
-    def decrypt_destination(self, secret_keys: Sequence[str]) -> tuple[str, str]:
-        """Return the URL and the token, which may be empty. Raises DecryptionFailed."""
-        encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
-        url, token = orjson.loads(encryptor.decrypt(self.destination_encrypted, self.id.hex()))
-        return url, token
+def decrypt_destination(channel: MemberChannel, secret_keys: Sequence[str]) -> tuple[str, str]:
+    """Return the URL and the token, which may be empty. Raises DecryptionFailed."""
+    encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
+    url, token = orjson.loads(
+        encryptor.decrypt(channel.destination_encrypted, channel.member_id.hex())
+    )
+    return url, token
 
 
-_CHANNELS = RowLoader(Channel, MemberChannel.__table__)
-
-
-def find_channel(session: Session, member_id: bytes, *, lock: bool = False) -> Channel | None:
+def find_channel(session: Session, member_id: bytes, *, lock: bool = False) -> MemberChannel | None:
     """Return a member's channel, or None if notifications are off."""
-    query = _CHANNELS.select().where(MemberChannel.member_id == member_id)
-    return _CHANNELS.first(session, query.with_for_update() if lock else query)
-
-
-def update_channel(session: Session, member_id: bytes, **values: Any) -> None:
-    """Set columns of a member's channel."""
-    session.execute(update(MemberChannel).filter_by(member_id=member_id).values(values))
+    query = select(MemberChannel).where(MemberChannel.member_id == member_id)
+    return session.scalar(query.with_for_update() if lock else query)
 
 
 def save_channel(
@@ -106,23 +75,18 @@ def save_channel(
     lock_member(session, member.id)
     previous, now = find_channel(session, member.id, lock=True), database_now(session)
     encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
-    values: dict[str, Any] = {
-        "format": message_format,
-        "destination_encrypted": encryptor.encrypt(orjson.dumps([url, token]), member.id.hex()),
-        "saved_at": now,
-        "history": b"{}",
-        "due_at": now,
-        "failures": 0,
-    }
-    if previous is None:
-        session.execute(insert(MemberChannel).values(member_id=member.id, **values))
-    else:
-        values["due_at"] = compute_earliest_attempt(previous, now)
-        update_channel(session, member.id, result_at=None, error=None, **values)
+    channel = previous or MemberChannel(member_id=member.id)
+    channel.format = MessageFormat(message_format)
+    channel.destination_encrypted = encryptor.encrypt(orjson.dumps([url, token]), member.id.hex())
+    channel.saved_at, channel.due_at = now, compute_earliest_attempt(channel, now)
+    channel.history, channel.failures = b"{}", 0
+    channel.result_at = channel.error = None
+    session.add(channel)
+    session.flush()
     _audit(session, member, audit, f"notification URL saved ({message_format})")
 
 
-def compute_earliest_attempt(channel: Channel, now: datetime) -> datetime:
+def compute_earliest_attempt(channel: MemberChannel, now: datetime) -> datetime:
     """Return the first time at which another message keeps to the limit of one a minute."""
     last = channel.attempted_at
     return now if last is None else max(now, min(last, now) + ATTEMPT_TIMEOUT)

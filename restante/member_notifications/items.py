@@ -7,9 +7,10 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller, Member
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
 from restante.audit.entries import SERVER
+from restante.models.members import Member
 from restante.questions import listing
 from restante.reporting.alerts import load_alerts
 from restante.reporting.attention import list_problems

@@ -10,13 +10,13 @@ from urllib.parse import quote
 
 import orjson
 
-from restante.accounts.members import Member
 from restante.crypto import DecryptionFailed
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.ids import Prefix, encode_id
-from restante.member_notifications.channels import ALLOW_HINT, Channel, MessageFormat
+from restante.member_notifications.channels import ALLOW_HINT, decrypt_destination
 from restante.member_notifications.items import EXPIRING, MAX_QUESTIONS, OPEN, Item
+from restante.models.members import Member, MemberChannel, MessageFormat
 
 log = logging.getLogger("restante.member_notifications")
 
@@ -75,11 +75,15 @@ def build_test_message(member: Member, public_url: str) -> Message:
 
 
 def post_message(
-    egress: Egress, member: Member, channel: Channel, message: Message, secret_keys: Sequence[str]
+    egress: Egress,
+    member: Member,
+    channel: MemberChannel,
+    message: Message,
+    secret_keys: Sequence[str],
 ) -> str | None:
     """Send a message. Return None if the receiver accepted it, or else an error for the member."""
     try:
-        url, token = channel.decrypt_destination(secret_keys)
+        url, token = decrypt_destination(channel, secret_keys)
         headers, body = _encode(message, channel.format)
         if token:
             headers["Authorization"] = f"Bearer {token}"
@@ -99,7 +103,7 @@ def post_message(
         is_busy = response.status == 429 or response.status >= 500
         advice = "It is busy or down." if is_busy else "Check the URL, the format and the token."
         error = f"The receiver responded with {cause}. {advice}"
-    fields = {"member": encode_id(Prefix.MEMBER, channel.id), "error": cause}
+    fields = {"member": encode_id(Prefix.MEMBER, channel.member_id), "error": cause}
     log.info("Could not notify a member.", extra={"tag": "member_not_notified", **fields})
     return error
 

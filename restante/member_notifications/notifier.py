@@ -8,7 +8,6 @@ crash can therefore repeat a message, but cannot lose one.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import NamedTuple
@@ -17,16 +16,14 @@ import orjson
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.members import MEMBERS, Member, get_member, select_members
 from restante.auth.rate_limits import limit_attempts
 from restante.egress.client import Egress
 from restante.errors import NotFound
 from restante.member_notifications import channels, messages
 from restante.member_notifications.history import ItemHistory
 from restante.member_notifications.items import Item, list_alert_items, list_question_items
-from restante.models.members import MemberChannel
-from restante.permissions.roles import Role
+from restante.members.accounts import get_member, list_members_where
+from restante.models.members import Member, MemberChannel, Role
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.tenant_status import not_suspended
@@ -46,7 +43,7 @@ class Attempt(NamedTuple):
     """A message that this process must send at once."""
 
     member: Member
-    channel: channels.Channel
+    channel: MemberChannel
     message: messages.Message
 
 
@@ -78,9 +75,7 @@ class MemberNotifier:
             }
             due = select(MemberChannel.member_id).order_by(due_at).limit(limit)
             ids = session.scalars(due.where(due_at <= now, not_suspended(MemberChannel))).all()
-            return MEMBERS.all(
-                session, select_members().where(models.members.Member.member_id.in_(ids))
-            )
+            return list_members_where(session, Member.member_id.in_(ids))
 
         return self.database.run(load)
 
@@ -111,7 +106,7 @@ class MemberNotifier:
         error = self._post(*attempt)
         self.database.run(lambda session: _record_attempt(session, attempt.channel, error))
 
-    def send_test(self, member: Member) -> tuple[channels.Channel, str | None]:
+    def send_test(self, member: Member) -> tuple[MemberChannel, str | None]:
         """Post a test message. Return the channel and the error, for `record_test`.
 
         Raises:
@@ -119,7 +114,7 @@ class MemberNotifier:
             RateLimited: The member has sent too many tests.
         """
 
-        def prepare(session: Session) -> channels.Channel:
+        def prepare(session: Session) -> MemberChannel:
             if (channel := channels.find_channel(session, member.id)) is None:
                 raise NotFound("Your notifications are off. Save a URL first.")
             limit_attempts(session, f"notification-test:{member.public_id}", limit=TESTS_PER_MINUTE)
@@ -138,35 +133,40 @@ class MemberNotifier:
         history = ItemHistory.parse(channel.history)
         not_due = {item.key for item in items if not item.is_due}
         is_ready = history.observe({item.key for item in items}, to_unix_time(now), not_due)
-        save = partial(channels.update_channel, session, member.id, history=orjson.dumps(history))
-        if not is_ready or get_member(session, member.id).is_locked_out:
-            save(due_at=now + (QUIET_PERIOD if history.pending else CHECK_INTERVAL))
+        is_ready = is_ready and not get_member(session, member.id).is_locked_out
+        channel.history = orjson.dumps(history)
+        if not is_ready:
+            channel.due_at = now + (QUIET_PERIOD if history.pending else CHECK_INTERVAL)
             return None
-        save(attempted_at=now, due_at=now + channels.ATTEMPT_TIMEOUT)
+        channel.attempted_at, channel.due_at = now, now + channels.ATTEMPT_TIMEOUT
         message = messages.build_message(member, items, set(history.pending), self._public_url)
-        return Attempt(member, replace(channel, due_at=now + channels.ATTEMPT_TIMEOUT), message)
+        return Attempt(member, channel, message)
 
 
-def record_test(session: Session, tested: channels.Channel, error: str | None) -> None:
+def record_test(session: Session, tested: MemberChannel, error: str | None) -> None:
     """Store the result of a test. A success ends the backoff of earlier failures."""
-    channel, now = channels.find_channel(session, tested.id, lock=True), database_now(session)
+    channel, now = (
+        channels.find_channel(session, tested.member_id, lock=True),
+        database_now(session),
+    )
     if channel is None or channel.saved_at != tested.saved_at:
         return
-    channels.update_channel(session, channel.id, result_at=now, error=error)
+    channel.result_at, channel.error = now, error
     if error is None and channel.failures:
-        due_at = channels.compute_earliest_attempt(channel, now)
-        channels.update_channel(session, channel.id, failures=0, due_at=due_at)
+        channel.failures, channel.due_at = 0, channels.compute_earliest_attempt(channel, now)
+    session.flush()
 
 
-def _record_attempt(session: Session, used: channels.Channel, error: str | None) -> None:
-    channel, now = channels.find_channel(session, used.id, lock=True), database_now(session)
+def _record_attempt(session: Session, used: MemberChannel, error: str | None) -> None:
+    channel, now = channels.find_channel(session, used.member_id, lock=True), database_now(session)
     if channel is None or (channel.saved_at, channel.due_at) != (used.saved_at, used.due_at):
         return  # The member has changed the URL, or another process has taken over.
-    save = partial(channels.update_channel, session, channel.id, result_at=now, error=error)
+    channel.result_at, channel.error = now, error
     if error is None:
         history = ItemHistory.parse(channel.history)
         history.mark_reported()
-        save(history=orjson.dumps(history), failures=0, due_at=now + MESSAGE_INTERVAL)
+        channel.history = orjson.dumps(history)
+        channel.failures, channel.due_at = 0, now + MESSAGE_INTERVAL
     else:
         backoff = min(MESSAGE_INTERVAL * 2 ** min(channel.failures, 10), MAX_BACKOFF)
-        save(failures=channel.failures + 1, due_at=now + backoff)
+        channel.failures, channel.due_at = channel.failures + 1, now + backoff

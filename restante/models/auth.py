@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from datetime import datetime
+from enum import StrEnum
 
 from sqlalchemy import (
     CheckConstraint,
@@ -11,33 +14,83 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Text,
+    inspect,
+    select,
 )
-from sqlalchemy.orm import Mapped, mapped_column
+from sqlalchemy.orm import Mapped, column_property, mapped_column, relationship
 
-from restante.models.base import Model
-from restante.models.types import Blob, Hash, Id, ascii_text
+from restante.ids import Prefix, encode_id
+from restante.models.accounts import Client
+from restante.models.base import Model, Resource
+from restante.models.types import Blob, ConvertedText, Hash, Id, ascii_text, enum_text, json_list
+
+CLIENT_SECRET = "client_secret"
+PUBLIC_JWK = "public_jwk"
+DEVICE = "device"
+"""The kind of the credential that a device login or a browser login creates."""
+
+GRANTED = "granted"
+"""Stands for all of a client's grants. A login or token that stores it follows their changes."""
 
 
-class Credential(Model):
+_Jwk = ConvertedText(Text(), json.loads, json.dumps)
+
+
+class Credential(Resource):
     """One way for a client to authenticate."""
 
     __tablename__ = "restante_credential"
+    prefix = Prefix.KEY
 
     credential_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     principal_id: Mapped[bytes] = mapped_column(Id)
     kind: Mapped[str] = mapped_column(ascii_text(16))
     """client_secret, public_jwk or device."""
     secret_hash: Mapped[bytes | None] = mapped_column(Hash)
-    public_jwk: Mapped[str | None] = mapped_column(Text)
+    public_jwk: Mapped[Mapping[str, str] | None] = mapped_column(_Jwk)
     created_at: Mapped[datetime]
     revoked_at: Mapped[datetime | None]
     description: Mapped[str | None] = mapped_column(String(190))
     """Set for a login that was made through a browser."""
 
+    login: Mapped[Login | None] = relationship(
+        primaryjoin="Credential.credential_id == foreign(Login.family_id)",
+        lazy="raise",
+        viewonly=True,
+    )
+
     __table_args__ = (
         # Lists a client's credentials.
         Index(None, "principal_id"),
     )
+
+    @property
+    def host(self) -> str | None:
+        """The host that the device of a login reported, unverified."""
+        return self.login.host if self.login else None
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """When a login ends. Other credentials do not expire."""
+        return self.login.expires_at if self.login else None
+
+    @property
+    def scopes(self) -> str | None:
+        """The approved scopes of a login."""
+        return self.login.scopes if self.login else None
+
+    @property
+    def has_fixed_scopes(self) -> bool:
+        """Whether this is a login that does not follow its agent's grants."""
+        return self.scopes not in (None, GRANTED)
+
+    @property
+    def label(self) -> str:
+        """A name for people, such as "Device login on laptop". It contains a client's text."""
+        if self.description:
+            return f"Browser login ({self.description})"
+        name = {CLIENT_SECRET: "Client secret", PUBLIC_JWK: "Public key"}.get(self.kind)
+        return name or ("Device login" + (f" on {self.host}" if self.host else ""))
 
 
 class FailedAttempt(Model):
@@ -56,6 +109,13 @@ class FailedAttempt(Model):
     )
 
 
+class KeyPurpose(StrEnum):
+    """The kind of message that a server key signs. A key is never accepted for another purpose."""
+
+    TOKEN = "token"
+    WEBHOOK = "webhook"
+
+
 class ServerKey(Model):
     """One of the server's own signing keys."""
 
@@ -70,14 +130,37 @@ class ServerKey(Model):
     signs_until: Mapped[datetime | None]
     """This column and the next are NULL until the key is rotated out."""
     verifies_until: Mapped[datetime | None]
-    purpose: Mapped[str] = mapped_column(ascii_text(8), server_default="token")
-    """What the key signs (server_keys.Purpose)."""
+    purpose: Mapped[KeyPurpose] = mapped_column(
+        enum_text(KeyPurpose, 8), default=KeyPurpose.TOKEN, server_default="token"
+    )
+
+    def may_sign(self, now: datetime) -> bool:
+        """Return whether the key signs now, or will sign once the older keys have stopped."""
+        return self.signs_until is None or self.signs_until > now
 
 
-class Login(Model):
+class Audience(StrEnum):
+    """The endpoints at which an access token is valid.
+
+    An API token is valid everywhere, and its requests must be signed if the tenant requires that.
+    An MCP token is valid only at /mcp, and an A2A token only under /a2a. These two need no
+    signature, because the protocols' clients cannot sign.
+    """
+
+    API = "api"
+    MCP = "mcp"
+    A2A = "a2a"
+
+    def build_url(self, issuer: str) -> str:
+        """Return the resource URL, which is also the token's `aud` claim."""
+        return issuer if self is Audience.API else f"{issuer}/{self.value}"
+
+
+class Login(Resource):
     """One device login or browser login, which owns a chain of refresh tokens."""
 
     __tablename__ = "restante_refresh_family"
+    prefix = Prefix.KEY
 
     family_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     """Also the id of a credential of kind "device".
@@ -88,7 +171,9 @@ class Login(Model):
     tenant_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
     client: Mapped[str] = mapped_column(ascii_text(512))
     """The OAuth client_id that started the login."""
-    audience: Mapped[str] = mapped_column(ascii_text(8), server_default="api")
+    audience: Mapped[Audience] = mapped_column(
+        enum_text(Audience, 8), default=Audience.API, server_default="api"
+    )
     """Where the login's access tokens are valid: "api" or "mcp"."""
     scopes: Mapped[str] = mapped_column(Text)
     """The scopes that were approved.
@@ -107,6 +192,24 @@ class Login(Model):
     lost_at: Mapped[datetime | None]
     """When the server ended the login although nobody asked it to. Revoking the login clears it."""
 
+    agent_name: Mapped[str] = column_property(
+        select(Client.name)
+        .where(Client.principal_id == principal_id)
+        .correlate_except(Client)
+        .scalar_subquery(),
+        expire_on_flush=False,
+    )
+    agent: Mapped[Client] = relationship(
+        primaryjoin="foreign(Login.principal_id) == Client.principal_id",
+        lazy="raise",
+        viewonly=True,
+    )
+    credential: Mapped[Credential] = relationship(
+        primaryjoin="foreign(Login.family_id) == Credential.credential_id",
+        lazy="raise",
+        viewonly=True,
+    )
+
     __table_args__ = (
         # Lists an agent's logins.
         Index(None, "principal_id"),
@@ -117,6 +220,15 @@ class Login(Model):
         # Finds rows to prune.
         Index(None, "expires_at"),
     )
+
+    @property
+    def agent_id(self) -> str:
+        """The public ID of the agent."""
+        return encode_id(Prefix.AGENT, self.principal_id)
+
+    def has_ended(self, now: datetime) -> bool:
+        """Return whether the device must log in again."""
+        return self.lost_at is not None or self.expires_at <= now
 
 
 class RefreshToken(Model):
@@ -133,6 +245,12 @@ class RefreshToken(Model):
     """Set by an update with the condition "used_at IS NULL", so that only one request wins."""
     expires_at: Mapped[datetime]
     """A copy of the login's expiry, by which the row is pruned."""
+
+    family: Mapped[Login] = relationship(
+        primaryjoin="foreign(RefreshToken.family_id) == Login.family_id",
+        lazy="raise",
+        viewonly=True,
+    )
 
     __table_args__ = (
         CheckConstraint("child_hash IS NULL OR used_at IS NOT NULL", name="parent_is_used"),
@@ -162,7 +280,7 @@ class DeviceAuthorization(Model):
     host: Mapped[str | None] = mapped_column(String(190))
     user_agent: Mapped[str | None] = mapped_column(String(512))
     address: Mapped[str | None] = mapped_column(ascii_text(45))
-    status: Mapped[str] = mapped_column(ascii_text(8), server_default="pending")
+    status: Mapped[str] = mapped_column(ascii_text(8), default="pending", server_default="pending")
     decided_by: Mapped[bytes | None] = mapped_column(Id)
     """A member's id."""
     decided_at: Mapped[datetime | None]
@@ -193,11 +311,12 @@ class OAuthClient(Model):
     client_id: Mapped[str] = mapped_column(ascii_text(512))
     """"cli_…", or the URL of the client's metadata document."""
     name: Mapped[str] = mapped_column(String(190))
-    redirect_uris: Mapped[str] = mapped_column(Text)
-    """JSON: a list of URLs."""
+    redirect_uris: Mapped[tuple[str, ...]] = mapped_column(json_list())
     is_public: Mapped[bool]
+    """Whether the client may redeem codes and refresh tokens without credentials."""
     secret_hash: Mapped[bytes | None] = mapped_column(Hash)
     jwks: Mapped[str | None] = mapped_column(Text)
+    """The public keys as JSON. With `jwks_uri`, they are the last ones fetched."""
     jwks_uri: Mapped[str | None] = mapped_column(ascii_text(512))
     network: Mapped[str | None] = mapped_column(ascii_text(45))
     """Where the client registered itself from, or "tenant:…" once an admin has opened its consent
@@ -216,6 +335,11 @@ class OAuthClient(Model):
         Index(None, "expires_at"),
     )
 
+    @property
+    def is_verified(self) -> bool:
+        """Whether the server's administrator registered the client. If not, `name` is untrusted."""
+        return inspect(self).has_identity and self.expires_at is None
+
 
 class AuthorizationCode(Model):
     """One authorization code (RFC 6749, section 4.1), which stands for an approved browser login."""
@@ -229,7 +353,7 @@ class AuthorizationCode(Model):
     """The description of the credential that the code creates."""
     redirect_uri: Mapped[str] = mapped_column(ascii_text(512))
     code_challenge: Mapped[str] = mapped_column(ascii_text(43))
-    audience: Mapped[str] = mapped_column(ascii_text(8))
+    audience: Mapped[Audience] = mapped_column(enum_text(Audience, 8))
     tenant_id: Mapped[bytes] = mapped_column(Id)
     principal_id: Mapped[bytes] = mapped_column(Id)
     granted_scopes: Mapped[str] = mapped_column(Text)
@@ -279,19 +403,29 @@ class RevokedToken(Model):
     )
 
 
-class SigningKey(Model):
+class Algorithm(StrEnum):
+    """The supported signature algorithms, named as in RFC 9421, section 6.2."""
+
+    HMAC_SHA256 = "hmac-sha256"
+    ED25519 = "ed25519"
+    ECDSA_P256_SHA256 = "ecdsa-p256-sha256"
+    RSA_PSS_SHA512 = "rsa-pss-sha512"
+
+
+class SigningKey(Resource):
     """One key that a client signs requests with."""
 
     __tablename__ = "restante_signing_key"
+    prefix = Prefix.KEY
 
     key_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     principal_id: Mapped[bytes] = mapped_column(Id)
     credential_id: Mapped[bytes] = mapped_column(Id)
     """The key stops working when this credential does."""
-    algorithm: Mapped[str] = mapped_column(ascii_text(24))
+    algorithm: Mapped[Algorithm] = mapped_column(enum_text(Algorithm, 24))
     secret_encrypted: Mapped[bytes | None] = mapped_column(Blob)
     """Set for hmac-sha256."""
-    public_jwk: Mapped[str | None] = mapped_column(Text)
+    public_jwk: Mapped[Mapping[str, str] | None] = mapped_column(_Jwk)
     """Set for every other algorithm."""
     created_at: Mapped[datetime]
     expires_at: Mapped[datetime | None]

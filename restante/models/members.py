@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from enum import StrEnum
 
 from sqlalchemy import (
     CheckConstraint,
@@ -11,16 +12,35 @@ from sqlalchemy import (
     String,
     UniqueConstraint,
 )
-from sqlalchemy.orm import Mapped, mapped_column
+from sqlalchemy.orm import Mapped, mapped_column, relationship
 
-from restante.models.base import Model
-from restante.models.types import Blob, Hash, Id, Number, ascii_text
+from restante.ids import Prefix
+from restante.models.accounts import Tenant, TenantStatus
+from restante.models.base import Model, Resource
+from restante.models.types import Blob, Hash, Id, Number, ascii_text, enum_text
 
 
-class Member(Model):
+class Role(StrEnum):
+    """The role of a member. Each member has exactly one."""
+
+    OPERATOR = "operator"
+    TENANT_ADMIN = "tenant_admin"
+    PLATFORM_ADMIN = "platform_admin"
+
+
+class MemberStatus(StrEnum):
+    """A member's status. `invited` means that they have never signed in."""
+
+    INVITED = "invited"
+    ACTIVE = "active"
+    DISABLED = "disabled"
+
+
+class Member(Resource):
     """One member of a tenant or of the platform."""
 
     __tablename__ = "restante_member"
+    prefix = Prefix.MEMBER
 
     member_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     tenant_id: Mapped[bytes | None] = mapped_column(Id, ForeignKey("restante_tenant.tenant_id"))
@@ -28,8 +48,10 @@ class Member(Model):
     email: Mapped[str] = mapped_column(String(254))
     """In lower case."""
     name: Mapped[str | None] = mapped_column(String(190))
-    role: Mapped[str] = mapped_column(ascii_text(16))
-    status: Mapped[str] = mapped_column(ascii_text(8), server_default="invited")
+    role: Mapped[Role] = mapped_column(enum_text(Role, 16))
+    status: Mapped[MemberStatus] = mapped_column(
+        enum_text(MemberStatus, 8), default=MemberStatus.INVITED, server_default="invited"
+    )
     oidc_issuer: Mapped[str | None] = mapped_column(String(255))
     """Set at the first OIDC sign-in.
 
@@ -40,6 +62,8 @@ class Member(Model):
     """The hash of the issuer, a NUL byte and the subject."""
     created_at: Mapped[datetime]
     signed_in_at: Mapped[datetime | None]
+
+    tenant: Mapped[Tenant | None] = relationship(lazy="raise", viewonly=True)
 
     __table_args__ = (
         CheckConstraint("role IN ('operator', 'tenant_admin', 'platform_admin')", name="role"),
@@ -52,6 +76,29 @@ class Member(Model):
         Index(None, "oidc_hash"),
     )
 
+    @property
+    def tenant_name(self) -> str | None:
+        """The name of the member's tenant, or None for a platform administrator."""
+        return self.tenant.name if self.tenant else None
+
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether the member is disabled, or belongs to a tenant that is not active."""
+        is_open = self.tenant.status is TenantStatus.ACTIVE if self.tenant else not self.tenant_id
+        return self.status is MemberStatus.DISABLED or not is_open
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the member has signed in before and is not locked out."""
+        return self.status is MemberStatus.ACTIVE and not self.is_locked_out
+
+
+class MessageFormat(StrEnum):
+    """The kind of request that the receiver expects."""
+
+    NTFY = "ntfy"
+    SLACK = "slack"
+
 
 class MemberChannel(Model):
     """The URL at which one member is notified (see restante/member_notifications/)."""
@@ -61,8 +108,7 @@ class MemberChannel(Model):
     member_id: Mapped[bytes] = mapped_column(
         Id, ForeignKey("restante_member.member_id"), primary_key=True
     )
-    format: Mapped[str] = mapped_column(ascii_text(8))
-    """"ntfy" or "slack"."""
+    format: Mapped[MessageFormat] = mapped_column(enum_text(MessageFormat, 8))
     destination_encrypted: Mapped[bytes] = mapped_column(Blob)
     """JSON: [URL, token]."""
     saved_at: Mapped[datetime]
@@ -83,13 +129,21 @@ class MemberChannel(Model):
     )
 
 
+class LinkPurpose(StrEnum):
+    """The purpose of a link, which determines its lifetime."""
+
+    INVITE = "invite"
+    SIGN_IN = "sign_in"
+    RECOVERY = "recovery"
+
+
 class SignInLink(Model):
     """One single-use invitation, sign-in link or recovery link."""
 
     __tablename__ = "restante_sign_in_link"
 
     link_hash: Mapped[bytes] = mapped_column(Hash, primary_key=True)
-    purpose: Mapped[str] = mapped_column(ascii_text(8))
+    purpose: Mapped[LinkPurpose] = mapped_column(enum_text(LinkPurpose, 8))
     member_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_member.member_id"))
     issuer_id: Mapped[bytes | None] = mapped_column(Id)
     """The member who created the link in the console.
@@ -102,6 +156,8 @@ class SignInLink(Model):
     used_at: Mapped[datetime | None]
     """Set by an update with the condition "used_at IS NULL", so that only one request wins."""
 
+    member: Mapped[Member] = relationship(lazy="raise", viewonly=True, innerjoin=True)
+
     __table_args__ = (
         CheckConstraint("purpose IN ('invite', 'sign_in', 'recovery')", name="purpose"),
         # Finds a member's links.
@@ -110,11 +166,22 @@ class SignInLink(Model):
         Index(None, "expires_at"),
     )
 
+    @property
+    def is_for_device(self) -> bool:
+        """Whether the member created the link for another device of their own."""
+        return self.purpose is LinkPurpose.SIGN_IN and self.issuer_id == self.member_id
 
-class Passkey(Model):
+    @property
+    def method(self) -> LoginMethod:
+        """The method of a session that the link starts."""
+        return LoginMethod.LINK if self.issuer_id is None else LoginMethod.CONSOLE_LINK
+
+
+class Passkey(Resource):
     """One WebAuthn credential of a member."""
 
     __tablename__ = "restante_passkey"
+    prefix = Prefix.PASSKEY
 
     passkey_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     member_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_member.member_id"))
@@ -130,6 +197,7 @@ class Passkey(Model):
     public_key: Mapped[bytes] = mapped_column(Blob)
     """A COSE key (RFC 9052)."""
     sign_count: Mapped[int] = mapped_column(Number)
+    """The authenticator's signature counter. Synced passkeys always report 0."""
     created_at: Mapped[datetime]
     used_at: Mapped[datetime | None]
 
@@ -184,17 +252,27 @@ class OidcTransaction(Model):
     )
 
 
-class MemberSession(Model):
+class LoginMethod(StrEnum):
+    """The way a member authenticated."""
+
+    LINK = "link"  # A link from the command line.
+    CONSOLE_LINK = "console"  # An invitation, a recovery link or a link for another device.
+    OIDC = "oidc"
+    PASSKEY = "passkey"
+
+
+class MemberSession(Resource):
     """One console session. Signing out or revoking it deletes the row."""
 
     __tablename__ = "restante_member_session"
+    prefix = Prefix.SESSION
 
     session_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     """A public id for session lists."""
     token_hash: Mapped[bytes] = mapped_column(Hash, unique=True)
     """The hash of the session cookie."""
     member_id: Mapped[bytes] = mapped_column(Id, ForeignKey("restante_member.member_id"))
-    method: Mapped[str] = mapped_column(ascii_text(8))
+    method: Mapped[LoginMethod] = mapped_column(enum_text(LoginMethod, 8))
     created_at: Mapped[datetime]
     seen_at: Mapped[datetime]
     expires_at: Mapped[datetime]
@@ -203,6 +281,8 @@ class MemberSession(Model):
     """When the member last re-authenticated."""
     address: Mapped[str | None] = mapped_column(ascii_text(45))
     user_agent: Mapped[str | None] = mapped_column(String(512))
+
+    member: Mapped[Member] = relationship(lazy="raise", viewonly=True, innerjoin=True)
 
     __table_args__ = (
         CheckConstraint("method IN ('link', 'console', 'oidc', 'passkey')", name="method"),

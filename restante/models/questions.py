@@ -11,7 +11,8 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Mapped, mapped_column
 
-from restante.models.base import Model
+from restante.ids import Prefix
+from restante.models.base import Model, Resource
 from restante.models.types import Hash, Id, ascii_text
 
 
@@ -31,7 +32,7 @@ class Answerer(Model):
     )
 
 
-class Answer(Model):
+class Answer(Resource):
     """The proof that a member completed an event.
 
     The answer's value is in the event's result. A row stays until its event is erased or leaves the
@@ -39,6 +40,7 @@ class Answer(Model):
     """
 
     __tablename__ = "restante_answer"
+    prefix = Prefix.EVENT
 
     event_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
     recipient_id: Mapped[bytes] = mapped_column(Id)

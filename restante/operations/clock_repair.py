@@ -11,13 +11,12 @@ from typing import Any
 from sqlalchemy import case, delete, exists, func, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.accounts.throttle import HOUR
 from restante.callbacks import delivery
 from restante.callbacks.approval import RECHALLENGE_INTERVAL
 from restante.inbox import indexes, locks, transitions
 from restante.lifecycle import State, Trigger
 from restante.member_notifications.notifier import MAX_BACKOFF
-from restante.models.accounts import Client
+from restante.models.accounts import HOUR, Client
 from restante.models.auth import DeviceAuthorization, FailedAttempt
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback, CallbackChallenge

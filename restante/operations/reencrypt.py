@@ -15,13 +15,13 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.auth import server_keys
-from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
 from restante.callbacks import secrets as callback_secrets
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.ids import Prefix, encode_id
 from restante.member_notifications import channels
-from restante.models.auth import ServerKey, SigningKey
+from restante.members import oidc_state
+from restante.models.auth import KeyPurpose, ServerKey, SigningKey
 from restante.models.callbacks import CallbackSecret
 from restante.models.members import MemberChannel, OidcTransaction
 from restante.models.sources import SourceSecret
@@ -148,7 +148,7 @@ def check_secret_keys(session: Session, secret_keys: Sequence[str]) -> None:
     The active signing key decides, as it does when a server starts. In a database that was never
     served, any other secret does.
     """
-    keys = server_keys.ServerKeys(secret_keys, server_keys.KeyPurpose.TOKEN)
+    keys = server_keys.ServerKeys(secret_keys, KeyPurpose.TOKEN)
     now = database_now(session)
     if keys.list_live(session, now):
         keys.check_decryptable(session, now)

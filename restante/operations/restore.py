@@ -22,12 +22,12 @@ from dataclasses import dataclass
 from sqlalchemy import Table, Update, delete, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.approved_logins import DEVICE
-from restante.accounts.revocation import mark_revoked
+from restante.accounts.credentials import mark_revoked
 from restante.ids import new_id
 from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.models.auth import (
+    DEVICE,
     AuthorizationCode,
     Credential,
     DeviceAuthorization,

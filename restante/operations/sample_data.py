@@ -12,9 +12,9 @@ from typing import Any
 import orjson
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import add_agent, pause_agent
 from restante.accounts.grants import replace_grants
-from restante.accounts.members import AdminCaller, Member
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.callbacks.approval import ChallengeResult, record_challenge
@@ -30,9 +30,11 @@ from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Release, settle_one
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.accounts import PrincipalKind
+from restante.models.members import Member
 from restante.models.types import not_null
 from restante.notifications.presence import write_presence
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import parse_scopes
 from restante.questions.inboxes import create_question_inbox
 from restante.tokens import new_secret

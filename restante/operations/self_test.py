@@ -15,10 +15,9 @@ from restante.accounts.enrollment import EnrolledClient, add_client_secret
 from restante.accounts.grants import add_grants
 from restante.ids import expired_self_test, new_id, new_self_test_id
 from restante.models import metadata
-from restante.models.accounts import Client, Project, Tenant
+from restante.models.accounts import Client, PrincipalKind, Project, Tenant
 from restante.models.inbox import Inbox, InboxEvent
 from restante.models.notifications import Notification
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 
@@ -51,7 +50,7 @@ def create_self_test(session: Session) -> EnrolledClient:
         session.execute(insert(table).values({"tenant_id": test_id, **values}))
     add_grants(session, test_id, SCOPES)
     return EnrolledClient(
-        test_id, PrincipalKind.AGENT, add_client_secret(session, test_id, credential_id=test_id)
+        test_id, PrincipalKind.AGENT, add_client_secret(session, test_id, credential_id=test_id)[1]
     )
 
 

@@ -12,11 +12,11 @@ from datetime import datetime
 from sqlalchemy import Table, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import Member
 from restante.inbox.timers import oldest_due
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback
 from restante.models.coordination import Assignment
+from restante.models.members import Member
 from restante.models.notifications import Node, OpenStream
 from restante.models.schedules import Schedule
 from restante.notifications.registry import NODE_TIMEOUT

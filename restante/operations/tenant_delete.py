@@ -15,19 +15,17 @@ from sqlalchemy import RowMapping, Table, and_, delete, or_, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.suspension import lock_tenant, save_status
-from restante.accounts.tenants import Tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import RestanteError
 from restante.ids import Prefix, encode_id
+from restante.models.accounts import Tenant, TenantStatus
 from restante.models.audit import AuditChain, AuditEntry
 from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent, TimerEntry
 from restante.models.policies import POLICIES
 from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
 from restante.storage.loading import change_rows
-from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import MAX_ATTEMPTS, Database
 
 ProgressReporter = Callable[[Table, int], None]
@@ -61,7 +59,7 @@ def start_deletion(session: Session, id_or_name: str, *, audit: AuditContext) ->
             f"`restante tenant suspend {encode_id(Prefix.TENANT, found.id)}`."
         )
     if found.status is TenantStatus.SUSPENDED:
-        save_status(session, found.id, TenantStatus.DELETING)
+        save_status(session, found, TenantStatus.DELETING)
         _record_deletion(session, found.id, audit, "started")
     return found
 
@@ -75,7 +73,7 @@ def delete_tenant(
             for rows in walk(database, path, tenant_id, _list_id_columns(table)):
                 _delete_batch(database, table, rows, report)
     # Transactions that began before the suspension may still add rows, so repeat until none did.
-    tenants = models.accounts.Tenant.__table__
+    tenants = Tenant.__table__
     for attempts_left in reversed(range(MAX_ATTEMPTS)):
         try:
             while _delete_children(database, tenants, [{tenants.c.tenant_id: tenant_id}], report):
@@ -119,9 +117,7 @@ def _delete_rows(session: Session, table: Table, rows: Sequence[RowMapping]) -> 
 
 def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) -> bool:
     """Delete the tenant's row and the end of its audit log. Return False if it is already gone."""
-    if not change_rows(
-        session, delete(models.accounts.Tenant).where(models.accounts.Tenant.tenant_id == tenant_id)
-    ):
+    if not change_rows(session, delete(Tenant).where(Tenant.tenant_id == tenant_id)):
         return False
     # A writer that gets this lock next finds neither the chain nor the tenant, and writes nothing.
     is_chain = AuditChain.chain_id == tenant_id

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
 
 from restante.errors import InsufficientScope, RestanteError
-from restante.ids import Prefix, encode_id
-from restante.permissions.protocols import AgentProtocol
+from restante.ids import encode_id
+from restante.models.accounts import DEFAULT_MAX_HOPS, AgentProtocol, PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 
 _TENANT_WIDE_SCOPES = {
@@ -19,7 +18,6 @@ _TENANT_WIDE_SCOPES = {
 
 
 _MAX_SUGGESTED_SCOPES = 3
-DEFAULT_MAX_HOPS = 50
 
 
 class NoSingleScope(InsufficientScope):
@@ -46,6 +44,10 @@ class ActionNotAllowed(NoSingleScope):
         self.action = action
 
 
+class ProtocolDisabled(RestanteError):
+    """The tenant has turned this protocol off. Ask a tenant admin to add it to `protocols`."""
+
+
 class AnsweredByPeople(NoSingleScope):
     """People answer the agent's inbox, so no scope allows it to claim, settle or commit."""
 
@@ -57,38 +59,12 @@ class AnsweredByPeople(NoSingleScope):
         )
 
 
-class PrincipalKind(StrEnum):
-    """The kind of caller.
-
-    Agents and services are API clients. A source is a principal only while it publishes a verified
-    delivery, and a member only while they send an event from the console. Neither can get a token.
-    """
-
-    AGENT = "agent"
-    SERVICE = "service"
-    SOURCE = "source"
-    MEMBER = "member"
-
-    @property
-    def prefix(self) -> Prefix:
-        """The prefix of this kind's public ids."""
-        return _ID_PREFIXES[self]
-
-
 CLIENT_KINDS = (PrincipalKind.AGENT, PrincipalKind.SERVICE)
 
 
-_ID_PREFIXES = {
-    PrincipalKind.AGENT: Prefix.AGENT,
-    PrincipalKind.SERVICE: Prefix.SERVICE,
-    PrincipalKind.SOURCE: Prefix.SOURCE,
-    PrincipalKind.MEMBER: Prefix.MEMBER,
-}
-
-
 @dataclass(frozen=True, slots=True)
-class Project:
-    """The parts of a project that operations need.
+class CachedProject:
+    """An immutable copy of the project settings that publish, claim and settle need.
 
     An event with more than `max_hops` hops starts in quarantine. Members can read a completed
     event's payload for `keep_payload_seconds`. `max_attempts` and `backoff` are the defaults for a
@@ -116,7 +92,7 @@ class Principal:
     id: bytes
     name: str
     scopes: frozenset[Scope]
-    projects: Mapping[str, Project] = field(repr=False)
+    projects: Mapping[str, CachedProject] = field(repr=False)
     # Whether the tenant requires agents to sign requests that change data.
     must_sign: bool = False
     # Whether the current request has a valid signature.
@@ -126,7 +102,7 @@ class Principal:
     # Whether members answer the agent's inbox. If so, its claim scopes have no effect.
     answered_by_people: bool = False
     # A principal is reused until its permissions change, and each request repeats these lookups.
-    _allowed_projects: dict[ScopeAction, tuple[Project, ...]] = field(
+    _allowed_projects: dict[ScopeAction, tuple[CachedProject, ...]] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
 
@@ -143,17 +119,17 @@ class Principal:
         """Return whether the principal has a tenant scope."""
         return scope in self.scopes
 
-    def allowed_projects(self, action: ScopeAction) -> tuple[Project, ...]:
+    def allowed_projects(self, action: ScopeAction) -> tuple[CachedProject, ...]:
         """Return the projects in which the principal may perform `action`, sorted by slug."""
         projects = self._allowed_projects.get(action)
         if projects is None:
-            projects = self._allowed_projects[action] = self._find_allowed_projects(action)
+            projects = self._allowed_projects[action] = self._compute_allowed_projects(action)
         return projects
 
     def _is_reserved_for_people(self, action: ScopeAction) -> bool:
         return self.answered_by_people and action is ScopeAction.CLAIM
 
-    def _find_allowed_projects(self, action: ScopeAction) -> tuple[Project, ...]:
+    def _compute_allowed_projects(self, action: ScopeAction) -> tuple[CachedProject, ...]:
         if self._is_reserved_for_people(action):
             return ()
         tenant_scope = _TENANT_WIDE_SCOPES.get(action)
@@ -164,7 +140,7 @@ class Principal:
         }
         return tuple(self.projects[slug] for slug in sorted(slugs & self.projects.keys()))
 
-    def require_any(self, action: ScopeAction) -> tuple[Project, ...]:
+    def require_any(self, action: ScopeAction) -> tuple[CachedProject, ...]:
         """Return the projects that allow `action`. Raises InsufficientScope if there are none."""
         projects = self.allowed_projects(action)
         if not projects:
@@ -187,7 +163,7 @@ class Principal:
             scopes.append(tenant_scope.value)
         return ActionNotAllowed(action, *scopes)
 
-    def require(self, action: ScopeAction, slug: str) -> Project:
+    def require(self, action: ScopeAction, slug: str) -> CachedProject:
         """Return the project `slug` if the principal may perform `action` in it.
 
         Raises:

@@ -12,15 +12,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from restante.errors import RestanteError
+from restante.models.members import Role
 from restante.permissions.scopes import TenantScope
-
-
-class Role(StrEnum):
-    """The role of a member. Each member has exactly one."""
-
-    OPERATOR = "operator"
-    TENANT_ADMIN = "tenant_admin"
-    PLATFORM_ADMIN = "platform_admin"
 
 
 class Permission(StrEnum):

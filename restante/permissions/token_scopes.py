@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from restante.errors import RestanteError
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.models.auth import GRANTED
 from restante.permissions.scopes import (
     ProjectScope,
     Scope,
@@ -17,8 +18,6 @@ from restante.permissions.scopes import (
 )
 
 MAX_SCOPES = 50
-GRANTED = "granted"
-"""Stands for all of a client's grants. A login or token that stores it follows their changes."""
 
 
 class InvalidScope(RestanteError):

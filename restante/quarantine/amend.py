@@ -14,7 +14,7 @@ import orjson
 from sqlalchemy import insert, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import RestanteError

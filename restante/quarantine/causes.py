@@ -15,7 +15,7 @@ from itertools import zip_longest
 from sqlalchemy import func
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox.error_masks import mask_variables
 from restante.inbox.error_text import clean_error, summarize_error

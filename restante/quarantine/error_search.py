@@ -7,7 +7,7 @@ from typing import NamedTuple
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.models.inbox import EventFailure
 from restante.quarantine.causes import list_groups

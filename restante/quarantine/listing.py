@@ -10,7 +10,7 @@ import orjson
 from sqlalchemy import and_, or_, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.context import PAGE_BYTES
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id

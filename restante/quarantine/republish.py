@@ -11,7 +11,7 @@ import orjson
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import can_receive
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused

@@ -8,26 +8,26 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts import members
-from restante.accounts.agents import change_agent
-from restante.accounts.clients import Client, ClientStatus, lock_live_client
+from restante.accounts.admin import AdminCaller
+from restante.accounts.agents import change_agent, set_answered_by_people
+from restante.accounts.clients import lock_live_client
 from restante.accounts.projects import load_projects
 from restante.accounts.throttle import notify_agent
 from restante.audit.entries import MAX_REASON_CHARACTERS, Action
 from restante.errors import ValidationFailed
 from restante.inbox import indexes
 from restante.inbox.leasing.settle import Release, settle_many
+from restante.members import accounts
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.inbox import InboxEvent, LeaseEntry
-from restante.models.members import Member
+from restante.models.members import Member, MemberStatus
 from restante.models.questions import Answerer
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
 
@@ -45,12 +45,12 @@ def list_answerers(session: Session, agent: Client) -> list[str]:
 
 def is_answerer(session: Session, member_id: bytes, agent_id: bytes | None) -> bool:
     """Return whether a member answers an agent's inbox."""
-    query = select(Answerer.__table__).filter_by(agent_id=agent_id, member_id=member_id)
+    query = select(Answerer.agent_id).filter_by(agent_id=agent_id, member_id=member_id)
     return session.execute(query).first() is not None
 
 
 def change_agent_and_answerers(
-    session: Session, admin: members.AdminCaller, public_id: str, changes: Mapping[str, Any]
+    session: Session, admin: AdminCaller, public_id: str, changes: Mapping[str, Any]
 ) -> Client:
     """Do the work of `change_agent`, and of `set_answerers` if `changes` has `answered_by`."""
     settings = dict(changes)
@@ -62,7 +62,7 @@ def change_agent_and_answerers(
 
 
 def set_answerers(
-    session: Session, admin: members.AdminCaller, public_id: str, emails: Sequence[str]
+    session: Session, admin: AdminCaller, public_id: str, emails: Sequence[str]
 ) -> Client:
     """Replace the members who answer an agent's inbox, and return the agent.
 
@@ -87,13 +87,9 @@ def set_answerers(
         return agent
     for email in removed:
         session.execute(delete(Answerer).filter_by(agent_id=agent.id, member_id=before[email].id))
-    for email in added:
-        session.execute(insert(Answerer).values(agent_id=agent.id, member_id=after[email].id))
-    session.execute(
-        update(models.accounts.Client)
-        .filter_by(principal_id=agent.id)
-        .values(answered_by_people=bool(after))
-    )
+    session.add_all(Answerer(agent_id=agent.id, member_id=after[email].id) for email in added)
+    session.flush()
+    set_answered_by_people(session, agent, answered=bool(after))
     if not before:
         _release_leases(session, build_consumer(session, admin.tenant_id, agent))
     elif not after:
@@ -108,7 +104,7 @@ def set_answerers(
         break_on_hyphens=False,
     ):
         admin.record(session, Action.AGENT_UPDATE, public_id, reason=reason)
-    return replace(agent, answered_by_people=bool(after))
+    return agent
 
 
 def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Principal:
@@ -118,18 +114,18 @@ def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Princip
     return Principal(tenant_id, PrincipalKind.AGENT, agent.id, agent.name, scopes, projects)
 
 
-def _load_answerers(session: Session, agent_id: bytes) -> dict[str, members.Member]:
-    rows = session.execute(
-        members.select_members()
+def _load_answerers(session: Session, agent_id: bytes) -> dict[str, Member]:
+    found = session.scalars(
+        accounts.select_members()
         .join(Answerer, Answerer.member_id == Member.member_id)
         .where(Answerer.agent_id == agent_id)
     )
-    return {row.email: members.MEMBERS.build(row) for row in rows}
+    return {member.email: member for member in found}
 
 
 def check_emails(
     session: Session, tenant_id: bytes, emails: Sequence[str], current: Collection[str] = ()
-) -> dict[str, members.Member]:
+) -> dict[str, Member]:
     """Return the members with these addresses, by normalised address.
 
     Those in `current` already answer the inbox. Raises ValidationFailed as `set_answerers` does.
@@ -138,14 +134,14 @@ def check_emails(
         raise ValidationFailed.at(
             "/answered_by", f"must have at most {MAX_ANSWERERS} items, but has {len(emails)}"
         )
-    found: dict[str, members.Member] = {}
+    found: dict[str, Member] = {}
     errors = []
     for index, email in enumerate(emails):
         try:
-            member = members.find_member_by_email(session, email, tenant_id)
+            member = accounts.find_member_by_email(session, email, tenant_id)
         except ValidationFailed:
             detail: str | None = (
-                f"{email[: members.MAX_EMAIL_LENGTH]!r} is not a valid email address"
+                f"{email[: accounts.MAX_EMAIL_LENGTH]!r} is not a valid email address"
             )
         else:
             if member is None:
@@ -160,17 +156,15 @@ def check_emails(
     return found
 
 
-def _explain_refusal(session: Session, member: members.Member) -> str | None:
+def _explain_refusal(session: Session, member: Member) -> str | None:
     """Return why a member cannot answer one more inbox, or None."""
-    if member.status is members.MemberStatus.DISABLED:
+    if member.status is MemberStatus.DISABLED:
         return f"{member.email} is disabled. Enable this member first"
     count = session.execute(
         select(func.count())
         .select_from(Answerer)
-        .join(models.accounts.Client, models.accounts.Client.principal_id == Answerer.agent_id)
-        .where(
-            Answerer.member_id == member.id, models.accounts.Client.status != ClientStatus.REMOVED
-        )
+        .join(Client, Client.principal_id == Answerer.agent_id)
+        .where(Answerer.member_id == member.id, Client.status != ClientStatus.REMOVED)
     )
     if count.scalar_one() >= MAX_INBOXES:
         return (

@@ -14,17 +14,16 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, ClientStatus, load_agent
-from restante.accounts.members import Member
+from restante.accounts.clients import load_agent
 from restante.accounts.redaction import TOKEN
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
-from restante.ids import Prefix, PublicIdProperty, encode_id
+from restante.ids import Prefix, encode_id
 from restante.inbox import locks, rows, timeline, timers, transitions
 from restante.inbox.answers import build_answered_by
 from restante.inbox.json_text import MAX_DEPTH, find_end
@@ -35,6 +34,8 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
+from restante.models.accounts import Client, ClientStatus
+from restante.models.members import Member
 from restante.models.questions import Answer
 from restante.models.types import not_null
 from restante.permissions.roles import PermissionDenied
@@ -116,22 +117,6 @@ class Reply:
         return hashlib.sha256(ascii(self).encode()).digest()
 
 
-@dataclass(frozen=True, slots=True)
-class RecordedAnswer:
-    """An answer that was given. `summary` is the start of the question."""
-
-    event_id: bytes
-    recipient_id: bytes
-    member_id: bytes
-    email: str
-    decision: str
-    summary: str
-    answered_at: datetime
-    reply_hash: bytes
-
-    public_id = PublicIdProperty(Prefix.EVENT, "event_id")
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
     """An event as the people who answer its inbox see it.
@@ -150,7 +135,7 @@ class Question:
     available_at: datetime
     expires_at: datetime | None
     content: QuestionContent | None
-    answer: RecordedAnswer | None
+    answer: Answer | None
     answer_value: bytes | None
     cancel_reason: str | None
 
@@ -167,13 +152,13 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
         NotFound: The member's tenant has no such event.
         NotAnAnswerer: The member does not answer the event's inbox.
     """
-    event, agent = _find_question(session, person, event_id)
+    event, agent = _get_question(session, person, event_id)
     timers.run_due(session, agent.id, nowait=True)
     event = rows.find_event(session, event.event_id)
     row, payload, envelope = event.row, event.row.payload, orjson.loads(event.row.envelope)
     if event.state is State.COMPLETED:
         payload = load_kept_payload(session, event.event_id)
-    recorded = load_answer(session, event.event_id) if getattr(row, "result", None) else None
+    recorded = find_answer(session, event.event_id) if getattr(row, "result", None) else None
     return Question(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         inbox=agent,
@@ -190,10 +175,9 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
     )
 
 
-def load_answer(session: Session, event_id: bytes) -> RecordedAnswer | None:
+def find_answer(session: Session, event_id: bytes) -> Answer | None:
     """Return the answer to an event, or None if no person gave one."""
-    row = session.execute(select(Answer.__table__).filter_by(event_id=event_id)).first()
-    return None if row is None else RecordedAnswer(*row)
+    return session.scalar(select(Answer).where(Answer.event_id == event_id))
 
 
 def answer_question(
@@ -209,7 +193,7 @@ def answer_question(
         QuestionClosed: The question is not open, for example because someone answered first.
         ValidationFailed: The reply does not fit the question. Nothing was changed.
     """
-    event, agent = _find_question(session, person, event_id)
+    event, agent = _get_question(session, person, event_id)
     row = _lock(session, event)
     now = database_now(session)
     if (
@@ -234,8 +218,8 @@ def answer_question(
     generation = row.claim_generation + 1
     ack = Ack(row.event_id, generation, result, build_answered_by(person.id, person.email))
     settle_one(session, build_consumer(session, tenant_id, agent), ack)
-    session.execute(
-        insert(Answer).values(
+    session.add(
+        Answer(
             event_id=row.event_id,
             recipient_id=agent.id,
             member_id=person.id,
@@ -246,11 +230,12 @@ def answer_question(
             reply_hash=reply.fingerprint,
         )
     )
+    session.flush()
     target = encode_id(Prefix.EVENT, row.event_id)
     record(session, tenant_id, audit, Action.QUESTION_ANSWER, target, reason=reply.decision)
 
 
-def _find_question(
+def _get_question(
     session: Session, person: Member, event_id: bytes | None
 ) -> tuple[rows.LocatedEvent, Client]:
     tenant_id = not_null(person.tenant_id)

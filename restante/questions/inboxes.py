@@ -8,16 +8,19 @@ from itertools import count
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import add_agent
 from restante.accounts.caps import lock_tenant_row
-from restante.accounts.clients import Client, ClientStatus, lookup_client
+from restante.accounts.clients import find_client
 from restante.accounts.grants import get_grants, replace_grants
-from restante.accounts.members import AdminCaller, Member, get_member
 from restante.accounts.projects import load_projects
 from restante.audit.entries import AuditContext
 from restante.errors import ValidationFailed
+from restante.members.accounts import get_member
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import Login
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.members import Member
+from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction
 from restante.questions.answerers import check_emails, is_answerer, set_answerers
@@ -74,13 +77,13 @@ def prepare_default_inbox(
         LimitReached: The tenant has no room for another agent.
     """
     lock_tenant_row(session, asker.tenant_id)
-    member = _find_approver(session, credential_id)
+    member = _get_approver(session, credential_id)
     admin = AdminCaller.from_member(member, audit, sudo=True)  # Approving the login needed it.
     slugs = [project.slug for project in asker.allowed_projects(ScopeAction.PUBLISH)]
     for number in count(1):  # A removed agent keeps its name.
         # Other agents can list the name, so it is not the member's address.
         name = f"questions-{member.public_id[-8:]}-{number}".removesuffix("-1")
-        inbox = lookup_client(session, asker.tenant_id, PrincipalKind.AGENT, name, locked=True)
+        inbox = find_client(session, asker.tenant_id, PrincipalKind.AGENT, name, locked=True)
         if inbox is None or inbox.status is not ClientStatus.REMOVED:
             break
     inbox = inbox or create_question_inbox(
@@ -98,7 +101,7 @@ def prepare_default_inbox(
     return inbox, slugs
 
 
-def _find_approver(session: Session, credential_id: bytes) -> Member:
+def _get_approver(session: Session, credential_id: bytes) -> Member:
     query = select(Login.approved_by).filter_by(family_id=credential_id)
     if (member_id := session.scalar(query)) is None:
         raise NoDefaultInbox(

@@ -12,9 +12,7 @@ import orjson
 from sqlalchemy import Select, and_, func, or_, select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
-from restante.accounts.members import AdminCaller, Member
+from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -24,12 +22,12 @@ from restante.inbox import indexes, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.lifecycle import State, effective_state
-from restante.models.accounts import Project
+from restante.models.accounts import Client, ClientStatus, Project
 from restante.models.audit import AuditEntry
 from restante.models.inbox import Inbox, InboxEvent, QueueEntry
+from restante.models.members import Member
 from restante.models.questions import Answer, Answerer
 from restante.models.types import not_null
-from restante.questions.answering import RecordedAnswer
 from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -118,14 +116,12 @@ def load_causes(
 
 def list_inboxes(session: Session, person: Member) -> list[Client]:
     """Return the inboxes that a member answers, by name. Removed agents are left out."""
-    found = session.execute(
-        select_clients()
-        .join(Answerer, Answerer.agent_id == models.accounts.Client.principal_id)
-        .where(
-            Answerer.member_id == person.id, models.accounts.Client.status != ClientStatus.REMOVED
-        )
+    found = session.scalars(
+        select(Client)
+        .join(Answerer, Answerer.agent_id == Client.principal_id)
+        .where(Answerer.member_id == person.id, Client.status != ClientStatus.REMOVED)
     )
-    return sorted(map(CLIENTS.build, found), key=lambda agent: agent.name)
+    return sorted(found, key=lambda agent: agent.name)
 
 
 def count_open(session: Session, person: Member) -> int:
@@ -137,9 +133,7 @@ def list_deadlines(
     session: Session, person: Member, now: datetime, *, limit: int
 ) -> list[QuestionDeadline]:
     """Return up to `limit` of a member's open questions, with one query that takes no locks."""
-    query = _select_open(person, now).add_columns(
-        InboxEvent.expires_at, models.accounts.Client.name
-    )
+    query = _select_open(person, now).add_columns(InboxEvent.expires_at, Client.name)
     return [QuestionDeadline(*row) for row in session.execute(query.limit(limit))]
 
 
@@ -149,7 +143,7 @@ def sum_inbox_heads(session: Session, person: Member) -> int:
     return sum(session.scalars(heads.where(Answerer.member_id == person.id)))
 
 
-def find_queue(session: Session, person: Member, inboxes: Sequence[Client]) -> list[QueuedQuestion]:
+def list_queue(session: Session, person: Member, inboxes: Sequence[Client]) -> list[QueuedQuestion]:
     """Run the due timers of a member's inboxes, and return their open questions, oldest first."""
     if not inboxes:
         return []
@@ -178,7 +172,7 @@ def list_open(
         PageTokenInvalid: The token does not belong to this list.
     """
     key = ("questions", person.public_id)
-    queue = find_queue(session, person, inboxes)
+    queue = list_queue(session, person, inboxes)
     if (after := _decode_position(session, key, token)) is not None:
         queue = [item for item in queue if item > after]
     page, next_token = pagination.paginate(session, key, queue, limit, list)
@@ -194,17 +188,17 @@ def list_answered(
     *,
     limit: int,
     token: str | None = None,
-) -> pagination.Page[RecordedAnswer]:
+) -> pagination.Page[Answer]:
     """Return a page of everyone's answers in these inboxes, newest first. See `list_open`."""
     key = ("answers", person.public_id)
-    query = select(Answer.__table__).order_by(Answer.answered_at.desc(), Answer.event_id.desc())
+    query = select(Answer).order_by(Answer.answered_at.desc(), Answer.event_id.desc())
     if (before := _decode_position(session, key, token)) is not None:
         at, event_id = before
         query = query.where(
             Answer.answered_at <= at, or_(Answer.answered_at < at, Answer.event_id < event_id)
         )
     query = query.where(Answer.recipient_id.in_([agent.id for agent in inboxes]))
-    found = [RecordedAnswer(*row) for row in session.execute(query.limit(limit + 1))]
+    found = session.scalars(query.limit(limit + 1)).all()
     return pagination.paginate(
         session, key, found, limit, lambda item: [item.answered_at, item.event_id]
     )
@@ -263,14 +257,14 @@ def _select_open(person: Member, now: datetime) -> Select[datetime, bytes]:
         .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
         .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
         .select_from(Answerer)
-        .join(models.accounts.Client, models.accounts.Client.principal_id == Answerer.agent_id)
-        .join(Project, Project.tenant_id == models.accounts.Client.tenant_id)
+        .join(Client, Client.principal_id == Answerer.agent_id)
+        .join(Project, Project.tenant_id == Client.tenant_id)
         .join(QueueEntry, in_queue)
         .join(InboxEvent, indexes.is_event_of(QueueEntry.__table__))
         .where(
             Answerer.member_id == person.id,
-            models.accounts.Client.status == ClientStatus.ACTIVE.value,
-            ~models.accounts.Client.paused,
+            Client.status == ClientStatus.ACTIVE.value,
+            ~Client.paused,
             or_(InboxEvent.expires_at.is_(None), InboxEvent.expires_at > now),
         )
     )

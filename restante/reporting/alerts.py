@@ -15,11 +15,10 @@ from itertools import islice
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.clients import Client, ClientStatus, load_agent
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import load_agent
 from restante.accounts.projects import load_projects
-from restante.auth.ending_logins import EndingLogin, list_ending_logins
+from restante.auth.ending_logins import list_ending_logins
 from restante.bulk.jobs import TriageJob
 from restante.bulk.remaining import list_stopped_jobs
 from restante.callbacks import callbacks
@@ -31,6 +30,8 @@ from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.stuck_events import StuckEvent, list_stuck_events
 from restante.lifecycle import ClaimEnd, Status
+from restante.models.accounts import Client, ClientStatus
+from restante.models.auth import Login
 from restante.models.inbox import EventFailure, InboxEvent, InboxOutage, LeaseEntry, TimerEntry
 from restante.models.stats import Sample
 from restante.models.types import not_null
@@ -64,11 +65,9 @@ def _list_nearly_full(
 ) -> list[NearlyFullInbox]:
     """Return up to 20 inboxes that are at least 80% full, fullest first."""
     default_limit = context(session).limits.max_pending
-    lower_limits = select(
-        models.accounts.Client.principal_id, models.accounts.Client.max_pending
-    ).where(
-        models.accounts.Client.tenant_id == tenant_id,
-        models.accounts.Client.max_pending < default_limit,
+    lower_limits = select(Client.principal_id, Client.max_pending).where(
+        Client.tenant_id == tenant_id,
+        Client.max_pending < default_limit,
     )
     limits = {row.principal_id: row.max_pending for row in session.execute(lower_limits)}
     found: list[NearlyFullInbox] = []
@@ -222,8 +221,8 @@ class Alerts:
     nearly_full: Sequence[NearlyFullInbox]
     outages: Sequence[inbox_reports.InboxOverview]
     stuck_events: Sequence[StuckEvent]
-    ending_logins: Sequence[EndingLogin]
-    ended_logins: Sequence[EndingLogin]
+    ending_logins: Sequence[Login]
+    ended_logins: Sequence[Login]
     low_disk: LowDisk | None
     stalled: Sequence[StalledEvents]
     refusing_sources: Sequence[RefusingSource]

@@ -8,7 +8,7 @@ from datetime import datetime
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.bulk.jobs import TriageJob
 from restante.bulk.runner import CANARY_TIMEOUT
 from restante.errors import NotFound

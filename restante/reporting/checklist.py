@@ -12,13 +12,12 @@ from dataclasses import dataclass
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, list_clients
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import list_clients
 from restante.accounts.projects import load_projects
 from restante.lifecycle import State
-from restante.models.accounts import Tenant
+from restante.models.accounts import Client, PrincipalKind, Tenant
 from restante.models.inbox import Inbox, InboxEvent
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.storage.numbering import Numbering
 

@@ -9,7 +9,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, decode_id
 from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id

@@ -9,12 +9,13 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, decode_id
 from restante.inbox import rows
 from restante.models.accounts import Client
 from restante.models.inbox import ArchivedEvent, InboxEvent
-from restante.questions.answering import RecordedAnswer, load_answer
+from restante.models.questions import Answer
+from restante.questions.answering import find_answer
 from restante.questions.payload import decode_string, parse_question
 from restante.reporting.conversations import ConversationIds
 from restante.reporting.event_detail import EventDetail, EventSummary, summarize_event
@@ -29,7 +30,7 @@ class AskedQuestion(NamedTuple):
 
     event: EventSummary
     text: str | None
-    answer: RecordedAnswer | None
+    answer: Answer | None
     reply: str | None
 
 
@@ -66,7 +67,7 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
 
 
 def _load(session: Session, event_id: bytes, now: datetime) -> AskedQuestion:
-    found, answer = rows.find_event(session, event_id), load_answer(session, event_id)
+    found, answer = rows.find_event(session, event_id), find_answer(session, event_id)
     summary, row = summarize_event(found, now), found.row
     if answer is None or row.result is None:
         text = row.payload and parse_question(row.payload, orjson.loads(row.envelope)).summary

@@ -14,7 +14,7 @@ from datetime import datetime
 from sqlalchemy import Subquery, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.publishing.publication import hash_key

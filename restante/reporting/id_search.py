@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 from sqlalchemy import select
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import find_tenant_event
 from restante.models.a2a import A2AMessage, A2ATask
-from restante.models.accounts import Client, Project, Tenant
+from restante.models.accounts import Client, PrincipalKind, Project, Tenant
 from restante.models.audit import AuditEntry
 from restante.models.auth import Credential, SigningKey
 from restante.models.bulk import BulkJob
@@ -26,7 +26,6 @@ from restante.models.members import Member, MemberSession, Passkey
 from restante.models.schedules import Schedule
 from restante.models.sources import Source, SourceSecret
 from restante.models.types import AnySelect
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 
 

@@ -11,8 +11,7 @@ import orjson
 from sqlalchemy import ColumnElement, SQLColumnExpression, and_, or_, select, union_all
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
@@ -26,7 +25,7 @@ from restante.lifecycle import (
     Status,
     effective_state,
 )
-from restante.models.accounts import Project
+from restante.models.accounts import Client, Project
 from restante.models.inbox import (
     EventContent,
     Inbox,

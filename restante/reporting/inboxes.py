@@ -27,17 +27,11 @@ from sqlalchemy import (
     select,
     true,
 )
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, contains_eager
 
-from restante import models
-from restante.accounts.clients import (
-    CLIENTS,
-    Client,
-    ClientStatus,
-    read_client,
-)
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import read_client
 from restante.accounts.grants import has_grant, load_grants_by_principal
-from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_in_states
@@ -46,6 +40,7 @@ from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.inbox.publishing.presence import has_active_callback
 from restante.inbox.stats import oldest_pending_at
 from restante.lifecycle import PENDING_STATES, State, Status
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback
 from restante.models.inbox import (
     Inbox,
@@ -57,7 +52,6 @@ from restante.models.inbox import (
 )
 from restante.models.notifications import Node, OpenStream
 from restante.notifications.registry import NODE_TIMEOUT
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.reporting.stats.depths import select_depths
@@ -223,7 +217,7 @@ class InboxCategory(StrEnum):
 def _is_in_category(
     category: InboxCategory | None, depths: Subquery, now: datetime, default_limit: int
 ) -> ColumnElement[bool]:
-    status = models.accounts.Client.status
+    status = Client.status
     active = status == ClientStatus.ACTIVE.value
     not_removed = status != ClientStatus.REMOVED.value
     match category:
@@ -232,7 +226,7 @@ def _is_in_category(
         case InboxCategory.ACTIVE | InboxCategory.DISABLED | InboxCategory.REMOVED:
             return status == category.value
         case InboxCategory.PAUSED:
-            return active & (models.accounts.Client.paused == true())
+            return active & (Client.paused == true())
         case InboxCategory.FULL:
             limit = select_inbox_limit(default_limit)
             return not_removed & (depths.c.unsettled >= NEARLY_FULL * limit)
@@ -245,13 +239,11 @@ def _is_in_category(
 def _is_away(now: datetime) -> ColumnElement[bool]:
     since = Presence.polled_at
     unseen = or_(since.is_(None), since <= now - ONLINE_WINDOW)
-    streams = _select_streams(models.accounts.Client.principal_id, now - NODE_TIMEOUT)
-    connected = or_(streams.exists(), has_active_callback(models.accounts.Client.principal_id))
-    expected = and_(
-        not_(models.accounts.Client.paused), not_(models.accounts.Client.answered_by_people)
-    )
+    streams = _select_streams(Client.principal_id, now - NODE_TIMEOUT)
+    connected = or_(streams.exists(), has_active_callback(Client.principal_id))
+    expected = and_(not_(Client.paused), not_(Client.answered_by_people))
     reports_outage = exists().where(
-        InboxOutage.recipient_id == models.accounts.Client.principal_id,
+        InboxOutage.recipient_id == Client.principal_id,
         InboxOutage.started_at.is_not(None),
         InboxOutage.reported_at > now - MAX_REPORT_GAP,
     )
@@ -310,12 +302,11 @@ def list_inboxes(
     listed = (category or "", name_part, project, sort_by, str(reverse))
     list_key = ("inbox list", tenant_id.hex(), *listed)
     offset = pagination.decode(session, list_key, token) or 0
-    depths, agent = _select_inbox_depths(tenant_id), models.accounts.Client
+    depths, agent = _select_inbox_depths(tenant_id), Client
     query = (
-        select(*CLIENTS.columns)
-        .outerjoin_from(
-            models.accounts.Client, Presence, Presence.recipient_id == agent.principal_id
-        )
+        select(Client)
+        .outerjoin(Client.presence)
+        .options(contains_eager(Client.presence))
         .where(agent.tenant_id == tenant_id, agent.kind == PrincipalKind.AGENT.value)
         .where(_is_in_category(category, depths, now, context(session).limits.max_pending))
     )
@@ -335,7 +326,7 @@ def list_inboxes(
         )
     rows = session.execute(query.offset(offset).limit(limit + 1)).all()
     page = pagination.paginate(session, list_key, rows, limit, lambda _: offset + limit)
-    return page.map(lambda row: load_inbox_overview(session, CLIENTS.build(row), now))
+    return page.map(lambda row: load_inbox_overview(session, row[0], now))
 
 
 def load_granted_projects(

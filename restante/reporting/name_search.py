@@ -8,14 +8,13 @@ from typing import Any, NamedTuple
 from sqlalchemy import ColumnElement, func, or_, select
 from sqlalchemy.orm import QueryableAttribute, Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, encode_id
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.members import Member
 from restante.models.schedules import Schedule
 from restante.models.sources import Source
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.search_terms import rank_matches
 from restante.storage.text import contains_text

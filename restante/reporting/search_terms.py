@@ -9,7 +9,7 @@ import orjson
 from sqlalchemy import String, cast, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import join_content
 from restante.lifecycle import Status

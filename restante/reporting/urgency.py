@@ -11,13 +11,13 @@ from datetime import datetime, timedelta
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.coordination.assignments import AssignmentState
 from restante.inbox.failures import LEASE_EXPIRED
 from restante.inbox.outages import LONG_OUTAGE
 from restante.inbox.stuck_events import StuckEvent
 from restante.lifecycle import ENDED_STATES, Status
+from restante.models.accounts import ClientStatus
 from restante.models.coordination import Assignment
 from restante.models.inbox import EventFailure, InboxEvent, Presence
 from restante.models.types import not_null

@@ -5,9 +5,8 @@ from __future__ import annotations
 from sqlalchemy import exists, select
 from sqlalchemy.orm import Session
 
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.coordination import Assignment, MemoryEntry, Room
-from restante.permissions.principal import PrincipalKind
 
 
 def list_unused_features(session: Session, tenant_id: bytes) -> set[str]:

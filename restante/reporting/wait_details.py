@@ -9,12 +9,13 @@ from typing import Any
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, load_agent
+from restante.accounts.clients import load_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
 from restante.inbox import failures, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.models.accounts import Client
 from restante.models.inbox import InboxEvent, OrderingKey
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import list_answerers

@@ -15,8 +15,8 @@ from typing import Any
 from sqlalchemy import bindparam, case, func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, ClientStatus, load_agent
-from restante.auth.access import find_claimable_projects
+from restante.accounts.clients import load_agent
+from restante.auth.access import load_claimable_projects
 from restante.callbacks import callbacks
 from restante.callbacks.scheduler import load_delivery_permissions
 from restante.ids import Prefix, parse_id
@@ -27,6 +27,7 @@ from restante.inbox.publishing.receipts import Receipt, get_receipt
 from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
 from restante.inbox.timers import run_due
 from restante.lifecycle import PENDING_STATES, State, Status, awaits_answer, effective_state
+from restante.models.accounts import Client, ClientStatus
 from restante.models.callbacks import Callback
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
@@ -168,7 +169,7 @@ def _load_facts(session: Session, tenant_id: bytes, agents: Sequence[Client]) ->
         InboxOutage.reported_at > summaries[ids[0]].now - MAX_REPORT_GAP,
     )
     in_outage = set(session.scalars(outages))
-    projects = find_claimable_projects(session, tenant_id, ids)
+    projects = load_claimable_projects(session, tenant_id, ids)
     facts = {
         a.id: InboxFacts(a, summaries[a.id], a.id in in_outage, {*projects[a.id]}) for a in agents
     }

@@ -19,9 +19,9 @@ from sqlalchemy.orm import Session
 
 from restante import models
 from restante.accounts import caps
-from restante.accounts.clients import ClientStatus, find_client
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import get_client
 from restante.accounts.grants import list_publishable_projects
-from restante.accounts.members import AdminCaller, get_member
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
@@ -32,9 +32,10 @@ from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.members import build_producer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
-from restante.models.accounts import Project
+from restante.members.accounts import get_member
+from restante.models.accounts import ClientStatus, PrincipalKind, Project
 from restante.models.types import AnySelect
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules.cron import Recurrence, parse_recurrence
@@ -346,7 +347,7 @@ def read_schedule_payload(
 
 def _lock_active_creator(session: Session, creator: Principal) -> None:
     """Keep the creator from being disabled until the commit, so that no schedule escapes the pause."""
-    client = find_client(session, creator.tenant_id, creator.kind, creator.public_id, locked=True)
+    client = get_client(session, creator.tenant_id, creator.kind, creator.public_id, locked=True)
     if client.status is not ClientStatus.ACTIVE:
         raise Unauthenticated("principal_gone", presented=True, bearer=creator.public_id)
 

@@ -22,7 +22,6 @@ from sqlalchemy import Row, bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante import errors
-from restante.accounts.offboarding import CREATOR_INACTIVE
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication
@@ -32,6 +31,7 @@ from restante.instrumentation import EngineMetric, record_metric
 from restante.models.schedules import Schedule
 from restante.schedules.cron import Recurrence
 from restante.schedules.manage import load_creator, record_change
+from restante.schedules.offboarding import CREATOR_INACTIVE
 from restante.schedules.template import load_template
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.loading import change_rows

@@ -15,7 +15,7 @@ from enum import StrEnum
 from sqlalchemy import delete, func, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
 from restante.models.sources import Source, SourceCount
 from restante.permissions.roles import Permission

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante import errors, models
 from restante.accounts import caps
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import check_name
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action

@@ -30,7 +30,8 @@ from restante.inbox.publishing.idempotency import (
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.sources import loops
 from restante.sources.body import DeliveryBody

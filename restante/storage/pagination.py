@@ -46,7 +46,7 @@ def fetch_page(
     limit: int,
     token: str | None,
     descending: bool = False,
-) -> Page[Row[Any]]:
+) -> Page[Row[*tuple[Any, ...]]]:
     """Return one page of a query's rows.
 
     Args:

@@ -2,30 +2,19 @@
 
 from __future__ import annotations
 
-from enum import StrEnum
 from functools import cache
 
 from sqlalchemy import ColumnElement, FromClause, Table, literal_column, select
 from sqlalchemy.orm import Session
 
 from restante.models import Model
-from restante.models.accounts import Tenant
+from restante.models.accounts import Tenant, TenantStatus
 from restante.models.policies import POLICIES
-
-
-class TenantStatus(StrEnum):
-    """The status of a tenant. A tenant that is being deleted also counts as suspended."""
-
-    ACTIVE = "active"
-    SUSPENDED = "suspended"
-    DELETING = "deleting"
 
 
 def load_tenant_status(session: Session, tenant_id: bytes) -> TenantStatus | None:
     """Return a tenant's status, or None if the tenant does not exist."""
-    query = select(Tenant.status).filter_by(tenant_id=tenant_id)
-    status = session.scalar(query)
-    return None if status is None else TenantStatus(status)
+    return session.scalar(select(Tenant.status).where(Tenant.tenant_id == tenant_id))
 
 
 @cache

@@ -8,13 +8,14 @@ from typing import Concatenate, ParamSpec, TypeVar
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, ClientStatus, lookup_client, set_status
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import find_client
 from restante.accounts.grants import check_grants, get_grants, replace_grants
-from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import revoke_old_secrets, rotate_secret
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.scopes import Scope, covers
 from restante.reporting.grant_effects import describe_effects
 from restante_server.cli import base
@@ -186,17 +187,21 @@ def build_access_commands(kind: PrincipalKind) -> list[click.Command]:
 def _set_status(
     tenant: str, kind: PrincipalKind, reference: str, status: ClientStatus, reason: str | None
 ) -> None:
-    before, _ = _run_on_client(tenant, kind, reference, set_status, status, reason=reason)
-    changed = before.status is not status
+    def work(session: Session, admin: AdminCaller) -> tuple[Client, bool]:
+        client = _lock_client(session, admin, kind, reference)
+        changed = client.status is not status
+        return set_status(session, admin, kind, client.public_id, status, reason=reason), changed
+
+    client, changed = run_as_admin(tenant, work)
     print_result(
-        {f"{kind}_id": before.public_id, "name": before.name, "status": status, "changed": changed},
-        f"{kind.capitalize()} {before.name} is {'now' if changed else 'already'} {status}.",
+        {f"{kind}_id": client.public_id, "name": client.name, "status": status, "changed": changed},
+        f"{kind.capitalize()} {client.name} is {'now' if changed else 'already'} {status}.",
     )
 
 
 def _rotate_secret(tenant: str, kind: PrincipalKind, reference: str, *, keep_old: bool) -> None:
     try:
-        client, (created, revoked) = _run_on_client(
+        client, (created, secret, revoked) = _run_on_client(
             tenant, kind, reference, rotate_secret, keep_old=keep_old
         )
     except TooManyKeys:
@@ -204,7 +209,7 @@ def _rotate_secret(tenant: str, kind: PrincipalKind, reference: str, *, keep_old
             f"The {kind} already has two secrets, so run `restante {kind} revoke-old-secrets` "
             "first, or omit --keep-old."
         ) from None
-    fields = {"client_id": client.public_id, "client_secret": created.secret or ""}
+    fields = {"client_id": client.public_id, "client_secret": secret}
     outcome = (
         f"The old secret works until you run `restante {kind} revoke-old-secrets`."
         if keep_old
@@ -222,7 +227,7 @@ def _run_on_client(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> tuple[Client, T]:
-    """Lock a client and change it. Return the client as it was before, and the result."""
+    """Lock a client and change it. Return the client and the result."""
 
     def work(session: Session, admin: AdminCaller) -> tuple[Client, T]:
         client = _lock_client(session, admin, kind, reference)
@@ -234,7 +239,7 @@ def _run_on_client(
 def _lock_client(
     session: Session, admin: AdminCaller, kind: PrincipalKind, reference: str
 ) -> Client:
-    client = lookup_client(session, admin.tenant_id, kind, reference, locked=True)
+    client = find_client(session, admin.tenant_id, kind, reference, locked=True)
     if client is None:
         raise NotFound(
             f"No {kind} in this tenant has the ID or name {reference!r}. To see the {kind}s, "

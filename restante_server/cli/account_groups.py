@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante_server.cli import accounts, create, tenants
 from restante_server.cli.access import build_access_commands, grant, revoke
 from restante_server.cli.base import Group

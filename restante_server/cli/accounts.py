@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Any
 
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client, ClientStatus, list_clients, lookup_client
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import find_client, list_clients
 from restante.accounts.grants import get_grants
-from restante.accounts.members import AdminCaller
 from restante.accounts.names import resolve_agent_id
-from restante.accounts.projects import OnQuarantine, ProjectSettings, change_project, list_projects
+from restante.accounts.projects import change_project, list_projects
 from restante.accounts.tenants import TenantSummary, load_tenant_page
-from restante.auth.login.members import MemberSummary, list_members, list_platform_admins
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.permissions.principal import PrincipalKind
+from restante.members.manage import list_members, list_platform_admins
+from restante.models.accounts import Client, ClientStatus, OnQuarantine, PrincipalKind, Project
+from restante.models.members import Member
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
 from restante.storage.pagination import Page
 from restante_server.cli.base import (
@@ -119,7 +119,7 @@ def update_project(
             "Pass a setting to change, such as --keep-payload-seconds or --max-attempts."
         )
 
-    def work(session: Session, admin: AdminCaller) -> ProjectSettings:
+    def work(session: Session, admin: AdminCaller) -> Project:
         try:
             return change_project(session, admin, slug, changes)
         except NotFound:
@@ -149,7 +149,7 @@ def show_agent(tenant: str, agent: str) -> None:
     """
 
     def work(session: Session, admin: AdminCaller) -> dict[str, Any]:
-        found = find_agent(session, admin, agent)
+        found = get_agent(session, admin, agent)
         return {
             **_serialize_agent(found),
             "grants": sorted(map(str, get_grants(session, found.id))),
@@ -253,9 +253,9 @@ def print_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     print_page("members", page.map(_serialize_member), columns, "members")
 
 
-def find_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
+def get_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
     """Return the tenant's agent with this name or ID, or raise NotFound."""
-    found = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, reference)
+    found = find_client(session, admin.tenant_id, PrincipalKind.AGENT, reference)
     if found is None:
         raise NotFound(
             f"No agent in this tenant has the ID or name {reference!r}. Run `restante agent list`."
@@ -270,11 +270,15 @@ def _list_clients(
     return run_as_admin(tenant, list_clients, kind, status=wanted, **paging)
 
 
-def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:
-    return asdict(tenant) | serialize_fields(tenant, "created_at")
+def _serialize_tenant(summary: TenantSummary) -> dict[str, Any]:
+    return {
+        "tenant_id": summary.tenant.public_id,
+        **serialize_fields(summary.tenant, "name", "status", "require_signatures", "created_at"),
+        **serialize_fields(summary, "projects", "agents", "services"),
+    }
 
 
-def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
+def _serialize_project(project: Project) -> dict[str, Any]:
     names = ("slug", "on_quarantine", "max_hops", "keep_payload_seconds", "max_attempts", "backoff")
     return {"project_id": project.public_id, **serialize_fields(project, *names, "created_at")}
 
@@ -284,12 +288,10 @@ def _serialize_client(client: Client) -> dict[str, Any]:
     return {f"{client.kind}_id": client.public_id, **serialize_fields(client, *names)}
 
 
-def _serialize_member(member: MemberSummary) -> dict[str, Any]:
-    return {
-        "member_id": member.public_id,
-        **serialize_fields(member.member, "email", "role", "status"),
-        **serialize_fields(member, "created_at", "signed_in_at", "sessions"),
-    }
+def _serialize_member(item: tuple[Member, int]) -> dict[str, Any]:
+    member, sessions = item
+    fields = serialize_fields(member, "email", "role", "status", "created_at", "signed_in_at")
+    return {"member_id": member.public_id, **fields, "sessions": sessions}
 
 
 def _serialize_agent(client: Client) -> dict[str, Any]:

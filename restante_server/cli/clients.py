@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session
 
 from restante.audit.chain import lock_platform_chain
 from restante.auth.oauth import login_clients
+from restante.models.auth import OAuthClient
 from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
     describe_creation,
@@ -49,7 +50,7 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
     approves a login.
     """
 
-    def find(session: Session) -> login_clients.LoginClient | None:
+    def find(session: Session) -> OAuthClient | None:
         lock_platform_chain(session)  # The names of these clients have no unique index.
         return login_clients.find_registered_client_by_name(session, name)
 
@@ -81,5 +82,5 @@ def delete(client_id: str) -> None:
     print_result({"client_id": client_id, "revoked_logins": revoked}, text)
 
 
-def _serialize(registered: login_clients.LoginClient) -> dict[str, Any]:
+def _serialize(registered: OAuthClient) -> dict[str, Any]:
     return serialize_fields(registered, "client_id", "name", "redirect_uris")

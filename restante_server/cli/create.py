@@ -9,15 +9,15 @@ import click
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
-from restante.accounts.clients import Client, ClientStatus, lookup_client
+from restante.accounts.clients import find_client
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.names import check_name
 from restante.accounts.projects import create_project, load_projects
 from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant, find_tenant, lookup_tenant
+from restante.accounts.tenants import create_tenant, find_tenant, get_tenant
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.cli.accounts import A2A_HELP, build_a2a_urls
 from restante_server.cli.base import command, tenant_option
@@ -53,7 +53,7 @@ SCOPE_HELP = (
 def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
     """Create a tenant called NAME."""
     found, is_new = find_or_create(
-        lambda s: lookup_tenant(s, check_name(name)),
+        lambda s: find_tenant(s, check_name(name)),
         lambda s: create_tenant(
             s, name, require_signatures=not unsigned_ok, audit=command_audit_context()
         ),
@@ -75,8 +75,8 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     and underscores.
     """
     found, is_new = find_or_create(
-        lambda s: load_projects(s, find_tenant(s, tenant).id).get(slug),
-        lambda s: create_project(s, find_tenant(s, tenant).id, slug, audit=command_audit_context()),
+        lambda s: load_projects(s, get_tenant(s, tenant).id).get(slug),
+        lambda s: create_project(s, get_tenant(s, tenant).id, slug, audit=command_audit_context()),
         if_missing=if_missing,
     )
     project_id = encode_id(Prefix.PROJECT, found.id)
@@ -120,7 +120,7 @@ def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) ->
     """
 
     def create(session: Session) -> EnrolledClient:
-        tenant_id = find_tenant(session, tenant).id
+        tenant_id = get_tenant(session, tenant).id
         return create_agent(session, tenant_id, name=name, audit=command_audit_context(), **options)
 
     found, is_new = find_or_create(
@@ -153,7 +153,7 @@ def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missin
     found, _ = find_or_create(
         _build_finder(tenant, PrincipalKind.SERVICE, name),
         lambda s: create_service(
-            s, find_tenant(s, tenant).id, name=name, scopes=scopes, audit=command_audit_context()
+            s, get_tenant(s, tenant).id, name=name, scopes=scopes, audit=command_audit_context()
         ),
         if_missing=if_missing,
     )
@@ -164,7 +164,7 @@ def _build_finder(
     tenant: str, kind: PrincipalKind, name: str
 ) -> Callable[[Session], Client | None]:
     def find(session: Session) -> Client | None:
-        found = lookup_client(session, find_tenant(session, tenant).id, kind, check_name(name))
+        found = find_client(session, get_tenant(session, tenant).id, kind, check_name(name))
         if found is not None and found.status is ClientStatus.REMOVED:
             raise ValidationFailed(
                 f"The name {name!r} belongs to a removed {kind} and cannot be reused. Choose another "

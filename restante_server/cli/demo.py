@@ -11,18 +11,19 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.members import create_member, get_member_by_email
-from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, create_project
+from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, create_project, load_projects
 from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant, find_tenant, lookup_tenant
-from restante.auth.login.links import LinkPurpose, create_link
+from restante.accounts.tenants import create_tenant, find_tenant, get_tenant
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
+from restante.members.accounts import create_member, get_member_by_email
+from restante.members.links import create_link
+from restante.models.accounts import PrincipalKind
+from restante.models.members import LinkPurpose, Role
 from restante.operations.instance_dir import write_private
 from restante.operations.sample_data import PROJECT, TENANT
-from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.roles import Role
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import TenantScope
 from restante.storage.transaction import Database
 
@@ -67,7 +68,7 @@ def create_demo_link(database: Database, url: str) -> str:
     """Return a new one-time sign-in link for the demo member, who is created if necessary."""
 
     def work(session: Session) -> str:
-        tenant_id = find_tenant(session, TENANT).id
+        tenant_id = get_tenant(session, TENANT).id
         try:
             member = get_member_by_email(session, MEMBER, tenant_id)
         except NotFound:
@@ -79,10 +80,10 @@ def create_demo_link(database: Database, url: str) -> str:
 
 def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClient] | None:
     """Return the new tenant's agent and producer, or None if the tenant already exists."""
-    if lookup_tenant(session, TENANT) is not None:
+    if find_tenant(session, TENANT) is not None:
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
-    project = create_project(
+    create_project(
         session,
         tenant.id,
         PROJECT,
@@ -99,7 +100,7 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
         id=producer.id,
         name="demo-producer",
         scopes=frozenset({TenantScope.EVENTS_PUBLISH}),
-        projects={PROJECT: project},
+        projects=load_projects(session, tenant.id),
     )
     first = Publication(
         recipients=(agent.id,),

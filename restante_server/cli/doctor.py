@@ -25,13 +25,14 @@ from sqlalchemy import Engine, func, select, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from restante.accounts.tenants import find_tenant
-from restante.auth.login.oidc_client import OidcProvider, ProviderFailed
-from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.accounts.tenants import get_tenant
+from restante.auth.server_keys import ServerKeys
 from restante.crypto import DecryptionFailed
 from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
+from restante.members.oidc_client import OidcProvider, ProviderFailed
+from restante.models.auth import KeyPurpose
 from restante.models.inbox import Inbox
 from restante.operations import epochs
 from restante.operations.instance_dir import InstanceError, require_writable
@@ -418,7 +419,7 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
         )
     for name in oidc_config.tenants:
         try:
-            database.run(partial(find_tenant, text=name))
+            database.run(partial(get_tenant, text=name))
         except NotFound as error:
             message = (
                 "RESTANTE_OIDC_GROUPS assigns a role in a tenant that does not exist. "

@@ -9,16 +9,16 @@ from typing import Any
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkAction, BulkRequest, JobState, TriageJob
 from restante.bulk.waiting_events import WaitingFilter, check_names
 from restante.erasure import agents, events
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.models.accounts import ClientStatus
 from restante_server.cli import base
-from restante_server.cli.accounts import find_agent
+from restante_server.cli.accounts import get_agent
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
@@ -79,7 +79,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
         admin = database.run(lambda session: get_admin_caller(session, tenant))
 
         def start(session: Session) -> bytes:
-            found = find_agent(session, admin, agent)
+            found = get_agent(session, admin, agent)
             if found.status is not ClientStatus.REMOVED:
                 raise ValidationFailed(
                     f"The agent {agent!r} is {found.status}. Run `restante agent remove` first."

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.tenants import find_tenant
+from restante.accounts.tenants import get_tenant
 from restante.errors import ValidationFailed
-from restante.storage.tenant_status import TenantStatus
+from restante.models.accounts import TenantStatus
 from restante_server.cli.output import print_notice, print_result
 from restante_server.cli.transactions import open_database
 
@@ -46,7 +46,7 @@ def find_or_create(
             return existing, False, False
         created = create(session)
         is_suspended = (
-            bool(tenant) and find_tenant(session, str(tenant)).status is TenantStatus.SUSPENDED
+            bool(tenant) and get_tenant(session, str(tenant)).status is TenantStatus.SUSPENDED
         )
         return created, True, is_suspended
 

@@ -8,13 +8,14 @@ from pathlib import Path
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts import members, projects, tenants
+from restante.accounts import projects, tenants
 from restante.accounts.names import check_name
 from restante.audit.chain import lock_platform_chain
-from restante.auth.login.links import LinkPurpose, create_link
 from restante.errors import NotFound
+from restante.members import accounts
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Member, Role
 from restante.operations.instance_dir import require_writable, write_private
-from restante.permissions.roles import Role
 from restante_server import config
 from restante_server.cli.base import command
 from restante_server.cli.db import upgrade_schema
@@ -44,7 +45,7 @@ def init(email: str, url: str | None, name: str | None) -> None:
     files go in instance/ under the current folder. Run the command again to finish an interrupted
     setup, or to get a new link.
     """
-    email = members.check_email(email)
+    email = accounts.check_email(email)
     if name is not None:
         check_name(name)
     try:
@@ -86,17 +87,17 @@ def _load_settings(url: str | None) -> config.Settings:
     return settings
 
 
-def _set_up(session: Session, email: str, name: str | None) -> tuple[members.Member, str, bool]:
+def _set_up(session: Session, email: str, name: str | None) -> tuple[Member, str, bool]:
     """Return the admin, the secret of a sign-in link, and whether the tenant is new."""
     audit = command_audit_context()
     lock_platform_chain(session)  # Concurrent commands must not create a tenant each.
     if existing := tenants.load_tenant_page(session, limit=1).items:
         try:
-            tenant_id = tenants.find_tenant(session, name).id if name else None
-            admin = members.get_member_by_email(session, email, tenant_id)
+            tenant_id = tenants.get_tenant(session, name).id if name else None
+            admin = accounts.get_member_by_email(session, email, tenant_id)
         except NotFound as error:
             raise click.ClickException(
-                f"This database is already set up, with the tenant {existing[0].name!r}. "
+                f"This database is already set up, with the tenant {existing[0].tenant.name!r}. "
                 f"{error.detail} Add to it with `restante member invite` or `restante tenant "
                 "create`. For a separate server, run `restante init` in an empty folder."
             ) from None
@@ -110,7 +111,7 @@ def _set_up(session: Session, email: str, name: str | None) -> tuple[members.Mem
         keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
         audit=audit,
     )
-    admin = members.create_member(
+    admin = accounts.create_member(
         session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit
     )
     return admin, create_link(session, admin, LinkPurpose.INVITE, audit=audit), True

@@ -6,7 +6,7 @@ import time
 from contextlib import suppress
 from functools import partial
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
 from restante.bulk.jobs import JobState, TriageJob
 from restante.bulk.runner import BatchConflict, run_batch

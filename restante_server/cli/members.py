@@ -9,12 +9,14 @@ from typing import TypeVar
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts import approved_logins, members
-from restante.accounts.tenants import find_tenant
+from restante.accounts.tenants import get_tenant
 from restante.audit.chain import lock_platform_chain
 from restante.audit.entries import AuditContext
-from restante.auth.login.links import LinkPurpose, create_link
-from restante.permissions.roles import Role
+from restante.auth import approved_logins
+from restante.members import accounts
+from restante.members.links import create_link
+from restante.models.auth import Login
+from restante.models.members import LinkPurpose, Member, Role
 from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import print_members
 from restante_server.cli.base import TENANT_HELP, Group
@@ -77,21 +79,21 @@ def member_invite(tenant: str | None, email: str, role: str, *, if_missing: bool
         tenant_id = _find_tenant_id(session, tenant)
         return None if role == Role.PLATFORM_ADMIN else tenant_id
 
-    def find(session: Session) -> members.Member | None:
+    def find(session: Session) -> Member | None:
         tenant_id = find_owner(session)
         if role == Role.PLATFORM_ADMIN:
             lock_platform_chain(session)  # The unique index ignores rows without a tenant.
-        return members.find_member_by_email(session, email, tenant_id)
+        return accounts.find_member_by_email(session, email, tenant_id)
 
-    def invite(session: Session) -> tuple[members.Member, str]:
+    def invite(session: Session) -> tuple[Member, str]:
         audit = command_audit_context()
-        account = members.create_member(
+        account = accounts.create_member(
             session, find_owner(session), email=email, role=Role(role), audit=audit
         )
         return account, create_link(session, account, LinkPurpose.INVITE, audit=audit)
 
     found, _ = find_or_create(find, invite, if_missing=if_missing)
-    if isinstance(found, members.Member):
+    if isinstance(found, Member):
         text = describe_creation("member", found.email, found.public_id, is_new=False)
         print_creation({"member_id": found.public_id, "role": found.role}, text, is_new=False)
     else:
@@ -121,7 +123,7 @@ def member_unbind(tenant: str | None, email: str) -> None:
     The member is signed out. The next person who signs in through the provider with this verified
     email address gets the member's account.
     """
-    account, _ = _run_on_member(tenant, email, members.unbind_member)
+    account, _ = _run_on_member(tenant, email, accounts.unbind_member)
     _print_member(account, "The member is signed out and unlinked from the identity provider.")
 
 
@@ -141,10 +143,8 @@ def member_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> No
     again.
     """
 
-    def disable(
-        session: Session, account: members.Member, audit: AuditContext
-    ) -> list[approved_logins.ApprovedLogin]:
-        members.deactivate_member(session, account.tenant_id, account.id, audit=audit)
+    def disable(session: Session, account: Member, audit: AuditContext) -> list[Login]:
+        accounts.deactivate_member(session, account.tenant_id, account.id, audit=audit)
         if revoke_logins:
             return approved_logins.revoke_approved_logins(session, account.id, audit=audit)
         return approved_logins.list_approved_logins(session, account.id)
@@ -159,12 +159,13 @@ def member_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> No
             "Repeat the command with --revoke-logins to revoke them:"
         )
     lines += [
-        f"  {login.credential_id}  {login.agent_name}  on {login.host or 'an unnamed host'}"
+        f"  {login.public_id}  {login.agent_name}  on {login.host or 'an unnamed host'}"
         f"  since {format_timestamp(login.created_at)}"
         for login in logins
     ]
     serialized = [
-        serialize_fields(login, "credential_id", "agent_id", "agent_name", "host", "address")
+        {"credential_id": login.public_id}
+        | serialize_fields(login, "agent_id", "agent_name", "host", "address")
         | serialize_fields(login, "created_at", "expires_at")
         | {"revoked": revoke_logins}
         for login in logins
@@ -180,32 +181,30 @@ def member_enable(tenant: str | None, email: str) -> None:
 
     Run `restante member link` afterwards if they need a sign-in link.
     """
-    account, _ = _run_on_member(tenant, email, members.reactivate_member)
+    account, _ = _run_on_member(tenant, email, accounts.reactivate_member)
     _print_member(account, "The member can sign in again.")
 
 
 def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:
-    return None if tenant is None else find_tenant(session, tenant).id
+    return None if tenant is None else get_tenant(session, tenant).id
 
 
-def _run_on_member(
-    tenant: str | None, email: str, act: Callable[..., T]
-) -> tuple[members.Member, T]:
+def _run_on_member(tenant: str | None, email: str, act: Callable[..., T]) -> tuple[Member, T]:
     """Find a member and call `act(session, member, audit=...)`. Return both results."""
 
-    def work(session: Session) -> tuple[members.Member, T]:
-        account = members.get_member_by_email(session, email, _find_tenant_id(session, tenant))
+    def work(session: Session) -> tuple[Member, T]:
+        account = accounts.get_member_by_email(session, email, _find_tenant_id(session, tenant))
         return account, act(session, account, audit=command_audit_context())
 
     return run(work)
 
 
-def _print_member(account: members.Member, *lines: str, **fields: object) -> None:
+def _print_member(account: Member, *lines: str, **fields: object) -> None:
     data = {"member_id": account.public_id, **fields}
     print_result(data, f"member_id: {account.public_id}", *lines)
 
 
-def _print_link(account: members.Member, secret: str) -> None:
+def _print_link(account: Member, secret: str) -> None:
     public_url = find_public_url()
     url = f"{public_url or DEFAULT_PUBLIC_URL}/sign-in/{secret}"
     if public_url is None:

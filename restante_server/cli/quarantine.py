@@ -15,7 +15,7 @@ import click
 import orjson
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
@@ -25,7 +25,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox.error_text import summarize_error
 from restante.lifecycle import Status
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import VisibleContent, inspect_event, read_content
@@ -34,7 +34,7 @@ from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from restante.storage.transaction import Database
 from restante_server.cli import base, output
-from restante_server.cli.accounts import find_agent
+from restante_server.cli.accounts import get_agent
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import get_admin_caller, open_database, run_as_admin
@@ -299,7 +299,7 @@ def _build_filter(
 ) -> FailureFilter:
     """Convert the options to a filter. A misspelled name is an error instead of an empty result."""
     if agent is not None:
-        fields["recipient_id"] = find_agent(session, admin, agent).id
+        fields["recipient_id"] = get_agent(session, admin, agent).id
     if project is not None:
         found = load_projects(session, admin.tenant_id).get(project)
         if found is None:

@@ -16,7 +16,7 @@ from typing import Any, BinaryIO
 import click
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import check_name, display_names
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.sources import manage

@@ -14,11 +14,11 @@ import click
 from sqlalchemy import Engine
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
-from restante.accounts.tenants import find_tenant, load_tenant_page
+from restante.accounts.admin import AdminCaller
+from restante.accounts.tenants import get_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.models.members import Role
 from restante.operations import epochs
-from restante.permissions.roles import Role
 from restante.storage import migrate
 from restante.storage.diagnostics import check_server
 from restante.storage.engine import make_engine
@@ -63,13 +63,13 @@ def select_tenant(tenant: str | None) -> str:
         raise click.UsageError(
             "There are several tenants, so pass --tenant. `restante tenant list` shows them."
         )
-    return found[0].tenant_id
+    return found[0].tenant.public_id
 
 
 def get_admin_caller(session: Session, tenant: str) -> AdminCaller:
     """Return an administrator of the tenant. Access to the database implies that role."""
     return AdminCaller(
-        find_tenant(session, tenant).id, command_audit_context(), role=Role.TENANT_ADMIN, sudo=True
+        get_tenant(session, tenant).id, command_audit_context(), role=Role.TENANT_ADMIN, sudo=True
     )
 
 

@@ -12,7 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.auth.server_keys import ServerKeys
 from restante.callbacks.delivery import Delivery
 from restante.callbacks.relay import LeaseProgress, Relay
 from restante.callbacks.scheduler import (
@@ -22,6 +22,7 @@ from restante.callbacks.scheduler import (
 )
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
+from restante.models.auth import KeyPurpose
 from restante.models.callbacks import Callback
 from restante.storage.due import DueQuery
 from restante.storage.transaction import Database

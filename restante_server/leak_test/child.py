@@ -18,7 +18,8 @@ from restante.errors import OutcomeUnknown, Overloaded, StaleClaim
 from restante.inbox.leasing.settle import Ack, Release
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import CachedProject, Principal
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.leak_test.inbox_checks import TEST_FAILURE
@@ -63,7 +64,7 @@ def main() -> None:
     engine = make_engine(config["url"], busy_seconds=BUSY_SECONDS)
     deletions = DeletionMonitor(engine)
     journal = Journal(Path(config["journal"]))
-    project = Project(bytes.fromhex(config["project_id"]), PROJECT)
+    project = CachedProject(bytes.fromhex(config["project_id"]), PROJECT)
     tenant_id = bytes.fromhex(config["tenant_id"])
     ids, projects = [bytes.fromhex(i) for i in config["agent_ids"]], {PROJECT: project}
     service_id = bytes.fromhex(config["service_id"])

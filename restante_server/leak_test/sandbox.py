@@ -23,12 +23,12 @@ from restante.inbox.leasing.settle import Settlement, SettleResult, settle_one
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
-from restante.models.accounts import Tenant
+from restante.models.accounts import PrincipalKind, Tenant
 from restante.models.inbox import InboxEvent
 from restante.models.members import Member
 from restante.notifications.registry import count_live_nodes
 from restante.operations import copy
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.storage import migrate as schema
 from restante.storage.transaction import Database

@@ -24,7 +24,7 @@ from sqlalchemy import delete, update
 
 from restante.models.accounts import Tenant
 from restante.models.auth import ServerKey
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from testkit.processes import die_with_parent
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import skip_if_unavailable

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from restante.accounts.tenants import find_tenant
+from restante.accounts.tenants import get_tenant
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
 from restante.ids import Prefix, decode_id
 from restante.models.auth import ServerKey
@@ -87,7 +87,7 @@ class SignedTenant:
         assert scope is not None
 
         def work(session: Any) -> str:
-            tenant_id = find_tenant(session, "acme").id
+            tenant_id = get_tenant(session, "acme").id
             login = ApprovedDevice(agent_id, tenant_id, self.agent["client_id"], [scope])
             return create_family(session, login, now=database_now(session)).refresh_token
 

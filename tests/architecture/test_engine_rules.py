@@ -102,7 +102,7 @@ def test_no_blueprint_opens_a_unit_of_work_within_another() -> None:
 
 
 def test_authlib_is_imported_only_for_oauth_and_oidc() -> None:
-    allowed = ("blueprints/oauth/", "restante/auth/login/oidc_", "restante_server/extensions.py")
+    allowed = ("blueprints/oauth/", "restante/members/oidc_", "restante_server/extensions.py")
     wrong = [
         f"{name(path)}:{line}"
         for path in (*SERVER, *(path for path in files(".py") if path.parent == ROOT))

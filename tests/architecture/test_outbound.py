@@ -33,7 +33,7 @@ REASONS = {
         "http.client",
     ): "doctor --url: the member's own address, given by him",
     ("restante_server/cli/proxy_check.py", "urllib.request"): "the same",
-    ("restante/auth/login/oidc_client.py", "authlib.oauth2.client"): (
+    ("restante/members/oidc_client.py", "authlib.oauth2.client"): (
         "it has no transport of its own, and is given a session that calls restante.egress"
     ),
     ("restante/storage/mysql/tls.py", "ssl"): "builds a context for PyMySQL, and opens no socket",

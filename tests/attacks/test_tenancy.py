@@ -7,11 +7,10 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from restante.accounts.members import create_member
-from restante.auth.login.sessions import LoginMethod, begin_session
+from restante.members.accounts import create_member
+from restante.members.sessions import begin_session
 from restante.models.accounts import Client
-from restante.models.members import Member
-from restante.permissions.roles import Role
+from restante.models.members import LoginMethod, Member, Role
 from testkit.waiting import wait_until
 from tests.attacks.http_client import bearer
 from tests.attacks.target_server import Attacker, Tenant, unknown_id

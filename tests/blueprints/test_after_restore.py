@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
+from restante.models.members import Role
 from restante.operations.restore import restore_inboxes, restore_memory, restore_rooms
-from restante.permissions.roles import Role
 from restante.reporting.stats.arrivals import count_arrivals
 from restante.storage.numbering import SKIP_SIZE
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs

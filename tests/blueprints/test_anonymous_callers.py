@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.semaphore import ANONYMOUS, Owner
 from restante_server.fairness.scheduler import SHARES, YIELD_SECONDS, Queue, Ticket
 from testkit.serving import Served

@@ -10,11 +10,11 @@ from restante.accounts.suspension import set_suspended
 from restante.audit.entries import IN_PROCESS
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import reauthorize_streams
-from restante.auth.login.links import LinkPurpose, LinkRejected, consume_link, create_link
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.library import producer_of
-from restante.permissions.roles import Role
+from restante.members.links import LinkRejected, consume_link, create_link
+from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.browser import actions, make_member, signed_in
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import build_body, create_sender

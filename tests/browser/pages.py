@@ -9,7 +9,8 @@ from flask import Flask
 from werkzeug.routing import Rule
 
 from blueprints.api_common.auth import get_access
-from restante.permissions.roles import Role, role_allows
+from restante.models.members import Role
+from restante.permissions.roles import role_allows
 
 NO_PAGES = frozenset({"/consent"})
 """A redirect that needs an OAuth request. See test_consent_page.py for its target."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import device
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import pages_of

@@ -13,15 +13,15 @@ from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.members import AdminCaller, Member, create_member
-from restante.audit.entries import IN_PROCESS, AuditContext
-from restante.auth.login.sessions import LoginMethod, begin_session
+from restante.accounts.admin import AdminCaller
+from restante.audit.entries import IN_PROCESS, Actor, AuditContext
 from restante.bulk.runner import run_batch
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
+from restante.members.accounts import create_member
+from restante.members.sessions import begin_session
+from restante.models.members import LoginMethod, Member, Role
 from restante.models.schedules import Schedule
-from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
@@ -82,7 +82,7 @@ class SeededServer:
     ) -> BrowserContext:
         """A browser in which a member of that role has just signed in."""
         who = self.members[role]
-        by = AuditContext(who.actor, "192.0.2.17")
+        by = AuditContext(Actor.from_member(who), "192.0.2.17")
         token = self.run(
             lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent=FIREFOX, audit=by)
         )
@@ -131,7 +131,7 @@ def _create_tenant(one: SeededServer) -> None:
         email = f"{role.value.replace('_', '-')}@example.com"
         who = one.run(lambda s, i=whose, e=email, r=role: create_member(s, i, email=e, role=r))
         one.members[role] = who
-    active = update(models.members.Member).values(status="active")
+    active = update(Member).values(status="active")
     one.run(lambda s: s.execute(active))
 
 
@@ -257,7 +257,11 @@ def _add_questions(server: SeededServer) -> str:
         for name, payload in questions
     ]
     first, reply = decode_id(Prefix.EVENT, ids[0]), Reply(Decision.ACCEPT)
-    server.run(lambda s: answer_question(s, people[0], AuditContext(people[0].actor), first, reply))
+    server.run(
+        lambda s: answer_question(
+            s, people[0], AuditContext(Actor.from_member(people[0])), first, reply
+        )
+    )
     ask_about_review(agents["report-writer"], inbox, "research")
     return ids[1]
 

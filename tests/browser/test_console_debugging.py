@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante_agent import Agent, Delivery
 from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.support.world import Caller, verbs

@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.browser.seeded_server import TENANT, SeededServer, publications, seeded_server, send
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty

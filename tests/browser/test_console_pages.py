@@ -12,7 +12,7 @@ from typing import Literal
 import pytest
 from playwright.sync_api import Browser, Page
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import pages_of

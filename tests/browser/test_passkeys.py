@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from restante.auth.login.links import LinkPurpose, create_link
-from restante.permissions.roles import Role
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
 from testkit.unavailable import skip_if_unavailable
 from tests.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.browser.seeded_server import SeededServer, seeded_server

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change

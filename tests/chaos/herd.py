@@ -29,10 +29,9 @@ from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
 from restante.ids import Prefix, encode_id, new_ids
-from restante.models.accounts import Client, GrantedScope
+from restante.models.accounts import Client, GrantedScope, PrincipalKind
 from restante.models.auth import Credential
 from restante.models.inbox import Inbox
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database

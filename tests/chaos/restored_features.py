@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 
 from restante.accounts.projects import create_project
+from restante.models.members import Role
 from restante.models.policies import POLICIES
-from restante.permissions.roles import Role
 from restante.storage.transaction import Database
 from restante_server.jobs.runtime import Runtime, make_maintenance_jobs
 from tests.blueprints.console.support.browser import signed_in

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply

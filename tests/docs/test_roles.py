@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from restante.permissions.roles import RULES, Permission, Role, role_allows
+from restante.models.members import Role
+from restante.permissions.roles import RULES, Permission, role_allows
 from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.docs.pages import ROOT
 

@@ -16,7 +16,7 @@ from blueprints.api_common.auth import get_access
 from blueprints.mcp.tools import list_tools
 from blueprints.mcp.tools.context import Options
 from blueprints.public.openapi import get_document
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.html import Element, parse
 from tests.blueprints.console.support.resources import seed_resources

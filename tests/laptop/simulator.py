@@ -18,10 +18,11 @@ from uuid import uuid4
 import psutil
 from sqlalchemy import select
 
-from restante.accounts.members import get_member_by_email
-from restante.auth.login.links import LinkPurpose, create_link
 from restante.inbox import timers
+from restante.members.accounts import get_member_by_email
+from restante.members.links import create_link
 from restante.models.inbox import EventHistory
+from restante.models.members import LinkPurpose
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Publication

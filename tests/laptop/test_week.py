@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import select, update
 
-from restante.accounts.members import get_member_by_email
 from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
+from restante.members.accounts import get_member_by_email
 from restante.models.members import MemberChannel
 from testkit.serving import SECRET_KEY
 from tests.laptop.simulator import HOUR, MINUTE, PERSON, Laptop, Simulation, wait_for

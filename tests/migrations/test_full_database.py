@@ -21,8 +21,9 @@ from sqlalchemy import Engine, column, inspect, select, table, true
 from restante.accounts.projects import load_projects
 from restante.lifecycle import State
 from restante.models import metadata
-from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.roles import Role
+from restante.models.accounts import PrincipalKind
+from restante.models.members import Role
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine

@@ -18,7 +18,6 @@ from restante.a2a.progress import cancel_task
 from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
-from restante.accounts.clients import ClientStatus, set_status
 from restante.bulk.jobs import BulkAction, BulkRequest, start_job
 from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
@@ -39,10 +38,10 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_stats
-from restante.models.accounts import Project
+from restante.models.accounts import ClientStatus, PrincipalKind, Project
 from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
+from restante.operations.offboarding import set_status
 from restante.operations.restore import restore_inboxes
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.reporting.waits import get_receipt_with_reason
 from restante.storage.transaction import Database

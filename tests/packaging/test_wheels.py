@@ -21,8 +21,8 @@ from joserfc.jwk import ECKey
 import restante
 import restante_agent
 from app import create_app
+from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import create_agent
-from restante.accounts.members import AdminCaller
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
@@ -30,7 +30,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_key
 from restante.auth.oauth import assertions
 from restante.auth.oauth.device_approval import approve
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante_server.config import Settings
 from testkit import unavailable
 from testkit.waiting import wait_until

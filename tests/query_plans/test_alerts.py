@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from sqlalchemy import insert, text
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.models.accounts import Project
+from restante.models.members import Role
 from restante.models.schedules import Schedule
 from restante.models.sources import Source, SourceCount
-from restante.permissions.roles import Role
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import Outcome, list_refusing_sources
 from restante.storage.clock import database_now

@@ -11,10 +11,10 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.lifecycle import Status
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events

@@ -14,15 +14,15 @@ import pytest
 from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.grants import list_agent_grants
-from restante.accounts.members import AdminCaller
 from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.lifecycle import State
 from restante.models.accounts import Client, GrantedScope, Project
 from restante.models.inbox import Inbox, Presence, QueueEntry
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting.alerts import load_alerts
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events

@@ -14,11 +14,11 @@ import pytest
 from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.models.inbox import EventFailure
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter

@@ -6,9 +6,10 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.members import AdminCaller, create_member
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.models.members import Role
 from restante.questions import listing
 from restante.questions.answerers import set_answerers
 from testkit.factories import make_tenant
@@ -31,5 +32,5 @@ def test_open_questions_are_found_without_reading_whole_queues(database: TestDat
 
     assert cost_of(database, lambda s: listing.count_open(s, bystander)).rows < 20
     assert cost_of(database, lambda s: listing.count_open(s, person)).rows < 4 * listing.COUNT_CAP
-    queue = cost_of(database, lambda s: listing.find_queue(s, person, inboxes))
+    queue = cost_of(database, lambda s: listing.list_queue(s, person, inboxes))
     assert queue.rows < 3 * listing.MAX_PER_INBOX

@@ -7,17 +7,17 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import pause_agent
-from restante.accounts.clients import ClientStatus, find_client, set_status
+from restante.accounts.clients import get_client
 from restante.accounts.grants import get_grants, replace_grants
-from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_secret
 from restante.errors import NotFound, TooManyKeys
 from restante.lifecycle import State
-from restante.models.accounts import GrantedScope
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Role
+from restante.models.accounts import ClientStatus, GrantedScope, PrincipalKind
+from restante.models.members import Role
+from restante.operations.offboarding import set_status
 from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, claiming, ids
@@ -46,7 +46,7 @@ def granted(inbox: AgentInbox) -> list[str]:
 
 
 def status(inbox: AgentInbox) -> ClientStatus:
-    found = inbox.run(lambda s: find_client(s, inbox.tenant.id, AGENT, inbox.agent.public_id))
+    found = inbox.run(lambda s: get_client(s, inbox.tenant.id, AGENT, inbox.agent.public_id))
     return found.status
 
 

@@ -14,9 +14,9 @@ from restante.auth.signatures.signing_keys import SigningKeys
 from restante.errors import InsufficientScope, NotFound, Unauthenticated
 from restante.ids import new_id
 from restante.lifecycle import State
-from restante.models.accounts import GrantedScope
+from restante.models.accounts import GrantedScope, PrincipalKind
 from restante.models.auth import Credential
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, Event, pass_time

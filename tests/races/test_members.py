@@ -6,17 +6,12 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.members import (
-    AdminCaller,
-    Member,
-    MemberStatus,
-    create_member,
-    get_member,
-)
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.auth.login.links import LinkPurpose, consume_link, create_link
-from restante.auth.login.members import LastAdmin, disable_member, set_member_role
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member, get_member
+from restante.members.links import consume_link, create_link
+from restante.members.manage import LastAdmin, disable_member, set_member_role
+from restante.models.members import LinkPurpose, Member, MemberStatus, Role
 from testkit.factories import Tenant
 from tests.races.players import Player
 from tests.races.verbs import Work

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import Member, create_member
 from restante.audit.entries import IN_PROCESS
-from restante.auth.login.links import LinkPurpose, create_link, sign_in_by_link
-from restante.auth.login.passkeys import list_passkeys
-from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
-from restante.auth.login.sessions import SignedIn, resume_session
 from restante.errors import NotFound
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.members.links import create_link, sign_in_by_link
+from restante.members.passkeys import list_passkeys
+from restante.members.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
+from restante.members.sessions import SignedIn, resume_session
+from restante.models.members import LinkPurpose, Member, Role
 from testkit.factories import make_tenant
 from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator
 from tests.races.players import Player

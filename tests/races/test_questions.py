@@ -7,12 +7,13 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.members import AdminCaller, Member, create_member
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import EventFinal
 from restante.inbox.cancel import withdraw
 from restante.lifecycle import State
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.models.members import Member, Role
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, QuestionClosed, Reply, answer_question
 from restante.storage.clock import database_now

@@ -6,10 +6,10 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import RepublishRefused
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.quarantine.republish import republish
 from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player

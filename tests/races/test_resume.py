@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.clients import ClientStatus, set_status
 from restante.inbox import ordering
 from restante.lifecycle import State
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.scopes import TenantScope
 from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player, stop_before

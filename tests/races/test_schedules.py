@@ -8,11 +8,12 @@ from functools import partial
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus, set_status
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.inbox.publishing.append import lock_inboxes
+from restante.models.accounts import ClientStatus
+from restante.operations.offboarding import set_status
 from restante.permissions.scopes import TenantScope
 from restante.schedules import occurrences
 from restante.schedules.manage import (

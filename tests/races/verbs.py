@@ -8,8 +8,8 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import find_client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import get_client
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.ids import Prefix, decode_id
 from restante.inbox import cancel, retention, timers
@@ -22,8 +22,8 @@ from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Role
+from restante.models.accounts import PrincipalKind
+from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.storage.transaction import Database
@@ -119,7 +119,7 @@ def member_releasing(inbox: AgentInbox, *events: Event) -> Work:
     generations = {event.id: event.generation for event in events}
 
     def work(session: Session) -> list[bytes]:
-        agent = find_client(session, inbox.tenant.id, PrincipalKind.AGENT, inbox.agent.public_id)
+        agent = get_client(session, inbox.tenant.id, PrincipalKind.AGENT, inbox.agent.public_id)
         return release_leases(session, _member(inbox), agent, generations)
 
     return work

@@ -15,14 +15,14 @@ from typing import Any
 import httpx2
 import trustme
 
-from restante.accounts.members import create_member
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.auth.login.links import LinkPurpose, create_link
 from restante.callbacks.secrets import compute_challenge_response
 from restante.ids import Prefix, encode_id
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database

@@ -1,4 +1,4 @@
-"""The tenant's members (members), with their roles, passkeys and sessions."""
+"""The tenant's members, with their roles, passkeys and sessions."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from blueprints.console.common.forms import FormError, field_errors, previous_re
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from restante.accounts.members import Member
-from restante.auth.login import members
-from restante.auth.login.links import MemberDisabled
-from restante.auth.login.sessions import LoginMethod, accepts_method
 from restante.errors import ValidationFailed
-from restante.permissions.roles import RULES, Permission, Role, role_allows
+from restante.members import manage
+from restante.members.links import MemberDisabled
+from restante.members.sessions import accepts_method
+from restante.models.members import LoginMethod, Member, Role
+from restante.permissions.roles import RULES, Permission, role_allows
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("members", __name__)
@@ -42,7 +42,7 @@ ROLE_DESCRIPTIONS = {
 @permission_required(Permission.MEMBERS_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of members, sorted by email address."""
-    page = members.list_members(
+    page = manage.list_members(
         session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
     )
     return render_template(
@@ -66,7 +66,7 @@ def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
-        member, secret = members.invite_member(session, current_user.admin, email=email, role=role)
+        member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
         return _render_form(FormError(errors=field_errors(error)))
     return _render_link(session, member, secret)
@@ -83,7 +83,7 @@ def show(session: Session, member_id: str) -> Response:
 @permission_required(Permission.MEMBERS_WRITE, sudo_label="Create new invitation link")
 def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
     """Replace the invitation link of a member who has never signed in."""
-    member, secret = members.reinvite_member(session, current_user.admin, member_id)
+    member, secret = manage.reinvite_member(session, current_user.admin, member_id)
     return _render_link(session, member, secret)
 
 
@@ -93,11 +93,11 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
         return _render_member(session, member_id, FormError(RECOVERY_UNAVAILABLE, status=409))
-    members.read_member(session, current_user.admin, member_id)
+    manage.read_member(session, current_user.admin, member_id)
     if previous_result(session) is not None:
         return _render_member(session, member_id, FormError(ALREADY_CREATED, status=409))
     try:
-        member, secret = members.create_recovery_link(session, current_user.admin, member_id)
+        member, secret = manage.create_recovery_link(session, current_user.admin, member_id)
     except MemberDisabled as error:
         return _render_member(session, member_id, FormError(error.detail, status=409))
     save_result(session, member.id)
@@ -108,7 +108,7 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
 @permission_required(Permission.MEMBERS_DISABLE)
 def revoke_passkeys(session: Session, member_id: str) -> Response:
     """Remove all of a member's passkeys, and end their sessions."""
-    members.revoke_member_passkeys(session, current_user.admin, member_id)
+    manage.revoke_member_passkeys(session, current_user.admin, member_id)
     return _redirect_to_member(member_id)
 
 
@@ -118,10 +118,10 @@ def set_role(session: Session, member_id: str) -> Response:
     """Change a member's role."""
     role = request.form.get("role", "")
     try:
-        members.set_member_role(session, current_user.admin, member_id, role)
+        manage.set_member_role(session, current_user.admin, member_id, role)
     except ValidationFailed as error:
         return _render_member(session, member_id, FormError(field_errors(error)["role"]))
-    except members.LastAdmin as error:
+    except manage.LastAdmin as error:
         return _render_member(session, member_id, FormError(error.detail, status=409))
     return _redirect_to_member(member_id)
 
@@ -131,11 +131,11 @@ def set_role(session: Session, member_id: str) -> Response:
 def disable(session: Session, member_id: str) -> Response:
     """Disable a member and end their sessions."""
     try:
-        members.disable_member(session, current_user.admin, member_id)
-    except members.LastAdmin as error:
+        manage.disable_member(session, current_user.admin, member_id)
+    except manage.LastAdmin as error:
         return _render_member(session, member_id, FormError(error.detail, status=409))
     if request.form.get("revoke_logins") == "yes":
-        members.revoke_logins_approved_by(session, current_user.admin, member_id)
+        manage.revoke_logins_approved_by(session, current_user.admin, member_id)
     return _redirect_to_member(member_id)
 
 
@@ -143,7 +143,7 @@ def disable(session: Session, member_id: str) -> Response:
 @permission_required(Permission.MEMBERS_DISABLE)
 def revoke_logins(session: Session, member_id: str) -> Response:
     """Revoke all device logins that the member approved."""
-    members.revoke_logins_approved_by(session, current_user.admin, member_id)
+    manage.revoke_logins_approved_by(session, current_user.admin, member_id)
     return _redirect_to_member(member_id)
 
 
@@ -151,7 +151,7 @@ def revoke_logins(session: Session, member_id: str) -> Response:
 @permission_required(Permission.MEMBERS_WRITE, sudo_label="Enable member")
 def enable(session: Session, member_id: str) -> Response:
     """Enable a disabled member."""
-    members.enable_member(session, current_user.admin, member_id)
+    manage.enable_member(session, current_user.admin, member_id)
     return _redirect_to_member(member_id)
 
 
@@ -159,7 +159,7 @@ def enable(session: Session, member_id: str) -> Response:
 @permission_required(Permission.MEMBERS_DISABLE)
 def end_sessions(session: Session, member_id: str) -> Response:
     """End all of a member's sessions."""
-    members.end_member_sessions(session, current_user.admin, member_id)
+    manage.end_member_sessions(session, current_user.admin, member_id)
     return _redirect_to_member(member_id)
 
 
@@ -167,7 +167,7 @@ def end_sessions(session: Session, member_id: str) -> Response:
 @permission_required(Permission.MEMBERS_DISABLE)
 def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
-    members.end_member_session(session, current_user.admin, member_id, session_id)
+    manage.end_member_session(session, current_user.admin, member_id, session_id)
     return _redirect_to_member(member_id)
 
 
@@ -211,22 +211,22 @@ def _render_link(
 
 def _render_member(session: Session, member_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
-    member = members.read_member(session, admin, member_id)
-    allowed = _describe_permissions(member.member.role)
-    logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
+    member = manage.read_member(session, admin, member_id)
+    allowed = _describe_permissions(member.role)
+    logins = manage.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
     return render_form(
         "console/access/member.html",
         error=error,
         member=member,
-        sessions=members.list_member_sessions(session, admin, member),
-        passkeys=members.list_member_passkeys(session, admin, member),
+        sessions=manage.list_member_sessions(session, admin, member),
+        passkeys=manage.list_member_passkeys(session, admin, member),
         can_recover=accepts_method(session, LoginMethod.CONSOLE_LINK),
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
-        may_approve=role_allows(member.member.role, Permission.DEVICES_APPROVE),
+        may_approve=role_allows(member.role, Permission.DEVICES_APPROVE),
         role_descriptions=ROLE_DESCRIPTIONS,
         roles_from_groups=_roles_come_from_groups(),
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
-        last_admin=members.is_last_admin(session, admin, member.member),
+        last_admin=manage.is_last_admin(session, admin, member),
     )

@@ -18,10 +18,10 @@ from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
-from restante.accounts.clients import Client, ClientStatus
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries
 from restante.errors import ValidationFailed
+from restante.models.accounts import Client, ClientStatus
 from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes

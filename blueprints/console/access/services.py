@@ -21,12 +21,13 @@ from blueprints.console.common.new_secrets import (
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.onboarding.snippets import format_environment
-from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
+from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
 from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante_server.extensions import app_state
@@ -129,7 +130,7 @@ def create_secret(session: Session, service_id: str) -> Response:
     url = url_for(".show", service_id=service_id, new="secret")
     add = partial(credentials.add_secret, session, current_user.admin, SERVICE, service_id)
     try:
-        return create_secret_once(session, url, lambda: add().secret)
+        return create_secret_once(session, url, lambda: add()[1])
     except TooManyKeys as error:
         return _render_service(session, service_id, FormError(error.detail, status=409))
 

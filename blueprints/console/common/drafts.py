@@ -10,9 +10,9 @@ from blueprints.console.common.edit_form import FINGERPRINT_PREFIX, EditForm
 from blueprints.console.common.responses import referring_page
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import SELECTION_FIELDS
-from restante.accounts.members import Member
-from restante.auth.login.drafts import Draft, read_draft, save_draft
-from restante.auth.login.sessions import SignedIn
+from restante.members.drafts import Draft, read_draft, save_draft
+from restante.members.sessions import SignedIn
+from restante.models.members import Member
 
 DRAFT_FIELD = "draft"
 TRIAGE_FORMS = {

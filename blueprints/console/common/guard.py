@@ -23,12 +23,12 @@ from blueprints.console.common import responses
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.common.drafts import save_form, save_interrupted_triage
 from blueprints.console.common.edit_form import EditForm
-from blueprints.console.common.user import current_user, forget_user, reload_user
-from restante.accounts.members import Member
+from blueprints.console.common.user import current_user, reload_user
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
-from restante.auth.login.sessions import find_timed_out_member
 from restante.errors import NotFound, RestanteError
+from restante.members.sessions import find_timed_out_member
+from restante.models.members import Member
 from restante.permissions.roles import (
     RULES,
     Permission,
@@ -139,7 +139,7 @@ def permission_required(
             except SudoRequired:
                 raise SudoRequired(draft=run_transaction(_save_sudo_form)) from None
             finally:
-                forget_user()
+                flask_login.logout_user()
 
         if label := sudo_label or draft_label:
             setattr(guarded, _SUDO_FORM, SudoForm(label, sudo_resume, draft_form))

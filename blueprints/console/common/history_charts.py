@@ -17,9 +17,9 @@ from sqlalchemy.orm import Session
 from blueprints.console.common.filters import format_seconds
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.user import current_user
-from restante.accounts.clients import ClientStatus
 from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
+from restante.models.accounts import ClientStatus
 from restante.reporting.inboxes import InboxOverview
 from restante.reporting.stats import series as time_series
 from restante.reporting.stats.counters import ActivityCounts

@@ -26,11 +26,11 @@ from blueprints.console.common.forms import new_form_key
 from blueprints.console.common.guard import login_required
 from blueprints.console.common.user import current_user, is_local_demo
 from blueprints.console.login.passkey_forms import needs_passkey
-from restante.auth.login.sessions import LoginMethod
 from restante.callbacks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
 from restante.callbacks.callbacks import count_callbacks
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.coordination.assignment_listing import count_unroutable
+from restante.models.members import LoginMethod
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP

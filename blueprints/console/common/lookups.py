@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from sqlalchemy.orm import Session
 
 from blueprints.console.common.user import current_user
-from restante.accounts.clients import Client, ClientStatus, read_client
+from restante.accounts.clients import read_client
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 
 
 def load_names(session: Session, ids: Iterable[str | None]) -> dict[str, str]:

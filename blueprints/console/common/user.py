@@ -9,14 +9,14 @@ from __future__ import annotations
 from dataclasses import fields, replace
 
 import flask_login
-from flask import Request, current_app, g, request
+from flask import current_app, request
 
 from blueprints.api_common.admission import forget_client, remember_client
 from blueprints.api_common.call import request_id
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.auth.login.sessions import SignedIn, resume_session
+from restante.members.sessions import SignedIn, resume_session
 from restante.permissions.roles import Permission, role_allows
 from restante_server.config import is_loopback
 from restante_server.extensions import app_state, db, login_manager
@@ -47,7 +47,9 @@ class ConsoleUser(SignedIn):
     @property
     def origin(self) -> AuditContext:
         """The member, IP address and request id, for the audit log."""
-        return AuditContext(self.member.actor, request.remote_addr, request_id(request))
+        return AuditContext(
+            Actor.from_member(self.member), request.remote_addr, request_id(request)
+        )
 
     @property
     def admin(self) -> AdminCaller:
@@ -86,31 +88,19 @@ def reload_user(*, extend_session: bool) -> None:
         extend_session: Count the request as activity, which postpones the idle timeout.
 
     """
-    forget_user()
-    g.extend_session = extend_session
-    current_user.get_id()  # Flask-Login loads the user on first use.
-
-
-def forget_user() -> None:
-    """Drop the cached user, so that `current_user` is anonymous until `reload_user` is called."""
-    g.pop("_login_user", None)  # Flask-Login has no public function that clears this cache.
-    g.pop("extend_session", None)
-
-
-def _load_user(http_request: Request) -> ConsoleUser | None:
-    # Any template can cause this call by using `current_user`. Public pages and error pages have no
-    # transaction, so they must not query the database.
-    token = read_cookie(http_request, SESSION_COOKIE)
-    if token is None or "extend_session" not in g:
-        return None
-    login = resume_session(db.session(), token, extend=g.extend_session)
+    token = read_cookie(request, SESSION_COOKIE)
+    login = resume_session(db.session(), token, extend=extend_session)
     if login is None:
+        flask_login.logout_user()  # An earlier attempt at the transaction may have found the row.
         forget_client()
-        return None
+        return
     remember_client(login.member.tenant_id or PLATFORM_ID, login.member.id)
     if is_local_demo():
         login = replace(login, in_sudo_mode=True)
-    return ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})
+    user = ConsoleUser(**{field.name: getattr(login, field.name) for field in fields(login)})
+    flask_login.login_user(user, fresh=user.in_sudo_mode)
 
 
-login_manager.request_loader(_load_user)
+# Flask-Login calls a loader only once per request, but a retried transaction must check the session
+# row again. So only `reload_user` signs a member in, and public pages and error pages are anonymous.
+login_manager.user_loader(lambda _member_id: None)

@@ -11,7 +11,7 @@ from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts.agents import change_agent
 from restante.accounts.tenants import load_protocols
-from restante.permissions.protocols import AgentProtocol
+from restante.models.accounts import AgentProtocol
 from restante.permissions.roles import Permission
 from restante_server.extensions import app_state
 

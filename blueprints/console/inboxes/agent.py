@@ -14,7 +14,6 @@ from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
 from restante.audit.listing import list_entries
@@ -25,8 +24,9 @@ from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
 from restante.lifecycle import Status
+from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
-from restante.permissions.principal import PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events

@@ -16,7 +16,7 @@ from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH, change_agent
 from restante.accounts.clients import lock_live_client
 from restante.context import context
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import list_answerers
 

@@ -17,7 +17,7 @@ from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import format_environment
 from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.roles import Permission
 from restante_server.extensions import app_state
 
@@ -46,11 +46,11 @@ def create_secret(session: Session, agent_id: str) -> Response:
     if (created_id := previous_result(session)) is not None:
         return _redirect_to_secret(session, agent_id, created_id.decode(), None)
     try:
-        credential = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
+        credential, secret = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
     save_result(session, credential.public_id.encode())
-    return _redirect_to_secret(session, agent_id, credential.public_id, credential.secret)
+    return _redirect_to_secret(session, agent_id, credential.public_id, secret)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")

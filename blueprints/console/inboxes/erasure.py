@@ -13,10 +13,10 @@ from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.jobs import redirect_to_job
-from restante.accounts.clients import Client, ClientStatus, read_client
+from restante.accounts.clients import read_client
 from restante.erasure import agents, events
 from restante.ids import Prefix, decode_id
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
 

@@ -29,7 +29,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
-from restante.questions.answering import load_answer
+from restante.questions.answering import find_answer
 from restante.questions.listing import audit_reads
 from restante.reporting.conversations import load_thread
 from restante.reporting.event_detail import (
@@ -209,7 +209,7 @@ def _render_event(
         and is_answerer(
             session, current_user.member.id, decode_id(Prefix.AGENT, event.recipient_id)
         ),
-        answer=load_answer(session, raw_id) if raw_id and event.result_bytes else None,
+        answer=find_answer(session, raw_id) if raw_id and event.result_bytes else None,
         may_send_again=current_user.can(Permission.EVENTS_SEND)
         and event.status is Status.COMPLETED
         and event.payload_bytes is not None

@@ -15,10 +15,10 @@ from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox
-from restante.accounts.clients import Client
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.deliver_now import deliver_now
 from restante.inbox.leasing.member_release import MAX_LEASES, release_leases
+from restante.models.accounts import Client
 from restante.permissions.roles import Permission
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_leases

@@ -20,11 +20,11 @@ from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import render_agent_page
 from restante.accounts.agents import pause_agent
-from restante.accounts.clients import ClientStatus, set_status
 from restante.inbox.deliver_now import load_failed_claims
 from restante.inbox.runs import list_costs
 from restante.lifecycle import Status
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels

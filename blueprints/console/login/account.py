@@ -15,10 +15,10 @@ from blueprints.console.common.guard import login_required, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from restante.auth.login.links import create_device_link
-from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
-from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.member_notifications.channels import find_channel
+from restante.members.links import create_device_link
+from restante.members.passkeys import MAX_NAME_LENGTH, list_passkeys
+from restante.members.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante_server.config import is_loopback
 from restante_server.extensions import app_state
 

@@ -24,15 +24,17 @@ from blueprints.console.common.guard import check_host, permission_required
 from blueprints.console.common.user import current_user, is_local_demo
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
 from blueprints.oauth import authorization_code
-from restante.auth.login.drafts import Draft, read_draft, save_draft
-from restante.auth.login.sessions import resume_session
 from restante.auth.oauth import login_clients
 from restante.auth.oauth.client_documents import fetch_client
 from restante.auth.oauth.consent import LoginRequest, approve_login, deny_login, offer_scopes
+from restante.auth.oauth.login_clients import allows_redirect
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id
+from restante.members.drafts import Draft, read_draft, save_draft
+from restante.members.sessions import resume_session
+from restante.models.auth import OAuthClient
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state, run_transaction
@@ -100,7 +102,7 @@ def authorize() -> ResponseReturnValue:
 
 def _find_sign_in_url(session: Session) -> str | None:
     """Return where the visitor must authenticate first, or None. Reject a hopeless request early."""
-    if not login_clients.get_document_host(_get_single(request.args, "client_id")):
+    if not login_clients.find_document_host(_get_single(request.args, "client_id")):
         _require_client(session, request.args)
     token, resume_url = (
         cookies.read_cookie(request, cookies.SESSION_COOKIE),
@@ -190,17 +192,17 @@ def decide(session: Session, draft_id: str) -> ResponseReturnValue:
     )
 
 
-def _load_client(parameters: Parameters) -> login_clients.LoginClient:
+def _load_client(parameters: Parameters) -> OAuthClient:
     """Find the request's client. If it has a metadata document, fetch and store that first."""
     client_id, document = _get_single(parameters, "client_id"), None
     tenant_id = current_user.admin.tenant_id
     app_state().database.run(lambda session: login_clients.limit_logins(session, tenant_id))
-    if login_clients.get_document_host(client_id):
+    if login_clients.find_document_host(client_id):
         document = fetch_client(app_state().egress, client_id)
         if document is None:
             raise authorization_code.InvalidAuthorizationRequest(_NO_DOCUMENT)
 
-    def load(session: Session) -> login_clients.LoginClient:
+    def load(session: Session) -> OAuthClient:
         if document is not None:
             login_clients.save_document(session, document)
         login_clients.keep_opened_client(session, client_id, tenant_id)
@@ -209,7 +211,7 @@ def _load_client(parameters: Parameters) -> login_clients.LoginClient:
     return app_state().database.run(load)
 
 
-def _save_request(parameters: Parameters, client: login_clients.LoginClient) -> _PendingLogin:
+def _save_request(parameters: Parameters, client: OAuthClient) -> _PendingLogin:
     """Validate a client's request and save it as a draft."""
     login = authorization_code.read_authorization_request(parameters, client)
     query = urlencode(list(parameters.items(multi=True)))
@@ -229,7 +231,7 @@ def _load_request(session: Session, draft_id: str) -> _PendingLogin | None:
     )
 
 
-def _require_client(session: Session, parameters: Parameters) -> login_clients.LoginClient:
+def _require_client(session: Session, parameters: Parameters) -> OAuthClient:
     """Return the request's client.
 
     Raises:
@@ -238,7 +240,7 @@ def _require_client(session: Session, parameters: Parameters) -> login_clients.L
     client = login_clients.find_login_client(session, _get_single(parameters, "client_id"))
     if client is None:
         raise authorization_code.InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
-    if not client.allows_redirect(_get_single(parameters, "redirect_uri")):
+    if not allows_redirect(client, _get_single(parameters, "redirect_uri")):
         raise authorization_code.InvalidAuthorizationRequest(_WRONG_REDIRECT)
     return client
 
@@ -282,7 +284,7 @@ def _render_consent(
         template,
         action=url_for("console.consent.decide", draft_id=pending.draft_id),
         login=login,
-        client_host=login_clients.get_document_host(login.client.client_id),
+        client_host=login_clients.find_document_host(login.client.client_id),
         target=target,
         login_lifetime=FAMILY_LIFETIME,
         error=FormError(error) if error else None,

@@ -126,7 +126,7 @@ def _create_and_approve(session: Session, device: DeviceRequest) -> ResponseRetu
     except InvalidScope as error:
         problem = FormError(errors={"scope": error.detail})
     # Raising rolls the transaction back, so that no new agent or project is left behind.
-    fields = new_agent.build_fields(slugs, device.requested_scopes or "")
+    fields = new_agent.build_fields(slugs, device.authorization.requested_scopes or "")
     return abort(_render_step(_REVIEW, device, problem, **fields))
 
 
@@ -138,12 +138,12 @@ def _render_review(
         return _render_decision(device)
     tenant_id, agent = current_user.admin.tenant_id, device.principal_id
     if agent is None and (
-        device.requested_agent
+        device.authorization.requested_agent
         or _agent() == _NEW_AGENT
         or not (_agent() or list_agent_choices(session, tenant_id).agents)
     ):
         slugs = load_slugs(session)
-        fields = new_agent.build_fields(slugs, device.requested_scopes or "")
+        fields = new_agent.build_fields(slugs, device.authorization.requested_scopes or "")
         return _render_step(_REVIEW, device, error, **fields)
     agent = agent or decode_id(Prefix.AGENT, _agent()) or _UNKNOWN_AGENT_ID
     try:
@@ -168,7 +168,8 @@ def _render_step(
         device=device,
         login_lifetime=FAMILY_LIFETIME,
         ip_address=request.remote_addr,
-        is_other_network=get_network(device.address) != get_network(request.remote_addr),
+        is_other_network=get_network(device.authorization.address)
+        != get_network(request.remote_addr),
         **fields,
     )
 

@@ -18,9 +18,9 @@ from blueprints.console.common import cookies
 from blueprints.console.common.guard import check_host, check_public_request
 from blueprints.console.common.responses import render_for_visitor, url_after_sign_in, url_with_next
 from blueprints.console.common.user import anonymous_origin
-from restante.auth.login import oidc_users
-from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
-from restante.auth.login.oidc_state import InvalidState
+from restante.members import oidc_users
+from restante.members.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
+from restante.members.oidc_state import InvalidState
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import release_permit
 

@@ -7,11 +7,11 @@ from sqlalchemy.orm import Session
 
 from blueprints.console.common.cookies import read_cookie
 from blueprints.console.common.responses import url_with_next
-from restante.accounts.members import Member
-from restante.auth.login.passkeys import MAX_PASSKEYS
-from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
-from restante.auth.login.sessions import SignedIn
 from restante.errors import NotFound
+from restante.members.passkeys import MAX_PASSKEYS
+from restante.members.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
+from restante.members.sessions import SignedIn
+from restante.models.members import Member
 from restante_server.extensions import app_state
 
 FAILURE_MESSAGES = {

@@ -19,9 +19,9 @@ from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
 from blueprints.console.common.user import current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
-from restante.auth.login import passkeys
-from restante.auth.login.relying_party import PasskeyFailure
 from restante.errors import ValidationFailed
+from restante.members import passkeys
+from restante.members.relying_party import PasskeyFailure
 from restante.permissions.roles import SudoRequired
 from restante_server.extensions import app_state
 

@@ -22,10 +22,10 @@ from blueprints.console.common.guard import check_public_request, login_required
 from blueprints.console.common.user import anonymous_origin, current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
-from restante.auth.login import links
-from restante.auth.login.oidc_users import list_other_members, switch_to_member
-from restante.auth.login.relying_party import PasskeyFailure
-from restante.auth.login.sessions import end_session, resume_session
+from restante.members import links
+from restante.members.oidc_users import list_other_members, switch_to_member
+from restante.members.relying_party import PasskeyFailure
+from restante.members.sessions import end_session, resume_session
 from restante_server.extensions import app_state, run_transaction
 
 blueprint = Blueprint("sign_in", __name__)

@@ -25,11 +25,11 @@ from blueprints.console.login.passkey_forms import (
     require_relying_party,
     url_after_link,
 )
-from restante.auth.login.drafts import read_draft
-from restante.auth.login.links import LinkRejected, reauthenticate_by_link
-from restante.auth.login.relying_party import PasskeyFailure
-from restante.auth.login.sessions import LoginMethod
 from restante.errors import NotFound
+from restante.members.drafts import read_draft
+from restante.members.links import LinkRejected, reauthenticate_by_link
+from restante.members.relying_party import PasskeyFailure
+from restante.models.members import LoginMethod
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("sudo", __name__)

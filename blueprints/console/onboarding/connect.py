@@ -19,8 +19,7 @@ from restante.accounts.grants import list_granted_projects
 from restante.accounts.tenants import load_protocols, requires_signatures
 from restante.auth.credentials import add_secret
 from restante.errors import TooManyKeys
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.protocols import AgentProtocol
+from restante.models.accounts import AgentProtocol, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
@@ -45,7 +44,7 @@ def create_secret(session: Session, agent_id: str) -> Response:
     url = url_for(".show", agent_id=agent_id, new="secret", **chosen)
     add = partial(add_secret, session, current_user.admin, PrincipalKind.AGENT, agent_id)
     try:
-        return create_secret_once(session, url, lambda: add().secret)
+        return create_secret_once(session, url, lambda: add()[1])
     except TooManyKeys as error:
         return _render_tab(session, agent_id, FormError(error.detail, status=409))
 

@@ -21,12 +21,12 @@ from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
-from restante.accounts.clients import Client, list_clients, read_client
+from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.members import publish_as_member
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.event_detail import inspect_event, read_payload

@@ -19,7 +19,7 @@ from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id

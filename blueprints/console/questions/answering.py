@@ -18,10 +18,11 @@ from blueprints.console.common.json_format import format_json
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.questions import proposals
-from restante.accounts.clients import Client, lookup_client
+from restante.accounts.clients import find_client
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, PrincipalKind
+from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
 from restante.reporting.event_detail import find_pull_request_url
@@ -77,7 +78,7 @@ def answer(session: Session, event_id: str) -> Response:
 def next_question(session: Session) -> Response:
     """Redirect to the oldest open question, or to the list if there is none."""
     person = current_user.member
-    queue = listing.find_queue(session, person, listing.list_inboxes(session, person))
+    queue = listing.list_queue(session, person, listing.list_inboxes(session, person))
     sent = _load_sent_answer(session)
     query: dict[str, Any] = {"answered": sent and sent.public_id}
     if not queue:
@@ -114,10 +115,10 @@ def _load_question(session: Session, event_id: str) -> answering.Question:
     return answering.read_question(session, current_user.member, decode_id(Prefix.EVENT, event_id))
 
 
-def _load_sent_answer(session: Session) -> answering.RecordedAnswer | None:
+def _load_sent_answer(session: Session) -> Answer | None:
     """Return the answer that the `answered` parameter names, if the member gave it."""
     event_id = decode_id(Prefix.EVENT, request.args.get("answered", ""))
-    sent = None if event_id is None else answering.load_answer(session, event_id)
+    sent = None if event_id is None else answering.find_answer(session, event_id)
     return sent if sent is not None and sent.member_id == current_user.member.id else None
 
 
@@ -125,7 +126,7 @@ def _load_created_inbox(session: Session) -> Client | None:
     """Return the question inbox that the `created` parameter names."""
     if not (reference := request.args.get("created")):
         return None
-    agent = lookup_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, reference)
+    agent = find_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, reference)
     return agent if agent is not None and agent.answered_by_people else None
 
 

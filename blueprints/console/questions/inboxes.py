@@ -20,7 +20,7 @@ from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
 from restante.accounts.clients import lock_live_client
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.ids import Prefix, encode_id
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import list_answerers, set_answerers
 from restante.questions.inboxes import create_question_inbox

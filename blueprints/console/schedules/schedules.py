@@ -30,7 +30,7 @@ from restante.accounts.names import check_name
 from restante.accounts.redaction import RedactedJson
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.library import message
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.schedules import manage

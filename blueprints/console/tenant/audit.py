@@ -26,7 +26,7 @@ from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries, read_entry
 from restante.audit.verify import begin_chain, verify_batch
-from restante.auth.login.sessions import resume_session
+from restante.members.sessions import resume_session
 from restante.models.audit import AuditEntry
 from restante.permissions.roles import Permission, role_allows
 from restante.storage import pagination

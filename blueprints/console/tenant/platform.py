@@ -20,8 +20,9 @@ from restante.accounts.names import display_names
 from restante.accounts.suspension import change_suspension
 from restante.accounts.tenants import add_tenant, list_tenants, load_tenant_names
 from restante.audit.listing import list_entries
-from restante.auth.server_keys import ServerKey, list_server_keys
+from restante.auth.server_keys import list_server_keys
 from restante.errors import ValidationFailed
+from restante.models.auth import ServerKey
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now

@@ -16,6 +16,7 @@ from blueprints.console.common.user import current_user
 from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
+from restante.models.accounts import OnQuarantine, Project
 from restante.permissions.roles import Permission
 
 blueprint = Blueprint("projects", __name__)
@@ -23,18 +24,18 @@ blueprint = Blueprint("projects", __name__)
 PAGE_SIZE = 50
 UNIT_SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 """The length of each unit in which a duration can be entered."""
-POLICY_LABELS = {projects.OnQuarantine.SKIP: "Continue", projects.OnQuarantine.HOLD: "Hold"}
+POLICY_LABELS = {OnQuarantine.SKIP: "Continue", OnQuarantine.HOLD: "Hold"}
 
 
 class PolicyField(EditField):
     """What happens to an ordering key when one of its events is quarantined."""
 
-    def parse(self, text: str) -> projects.OnQuarantine:
+    def parse(self, text: str) -> OnQuarantine:
         if text not in POLICY_LABELS:
             raise ValueError("Select Continue or Hold")
-        return projects.OnQuarantine(text)
+        return OnQuarantine(text)
 
-    def describe(self, value: projects.OnQuarantine) -> str:
+    def describe(self, value: OnQuarantine) -> str:
         return POLICY_LABELS[value]
 
 
@@ -160,9 +161,7 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
     )
 
 
-def _render_project(
-    session: Session, project: projects.ProjectSettings, form: ProjectForm
-) -> Response:
+def _render_project(session: Session, project: Project, form: ProjectForm) -> Response:
     return render_form(
         "console/tenant/project.html",
         project=project,

@@ -14,8 +14,8 @@ from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from restante.accounts.projects import list_projects
-from restante.accounts.tenants import TenantSettings, change_settings, read_settings
-from restante.permissions.protocols import AgentProtocol
+from restante.accounts.tenants import change_settings, read_settings
+from restante.models.accounts import AgentProtocol, Tenant
 from restante.permissions.roles import Permission
 from restante_server.extensions import app_state
 
@@ -65,7 +65,7 @@ def update(session: Session) -> Response:
     return _render_settings(session, settings, form)
 
 
-def _render_settings(session: Session, settings: TenantSettings, form: SettingsForm) -> Response:
+def _render_settings(session: Session, settings: Tenant, form: SettingsForm) -> Response:
     projects = list_projects(session, current_user.admin, limit=MAX_PROJECTS_SHOWN)
     return render_form(
         "console/tenant/settings.html",

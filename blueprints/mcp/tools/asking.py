@@ -24,7 +24,7 @@ from blueprints.mcp.tools.results import Result
 from restante.coordination.routing import list_peers
 from restante.errors import RestanteError
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 
 _REPORTED_STEP = (

@@ -16,7 +16,8 @@ from blueprints.api_common.parsing import read_query
 from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools.errors import ToolFailure
 from restante.ids import Prefix, encode_id
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 

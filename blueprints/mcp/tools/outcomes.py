@@ -28,7 +28,7 @@ from restante.inbox.leasing.dismiss import dismiss_report
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")

@@ -7,7 +7,6 @@ across all nodes.
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,10 +24,10 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
-from restante.auth.oauth.login_clients import get_document_host
-from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
+from restante.auth.oauth.login_clients import find_document_host
+from restante.auth.signatures.jwk import PublicKey, parse_jwk, thumbprint
 from restante.ids import Prefix, encode_id
-from restante.models.auth import UsedAssertion
+from restante.models.auth import PUBLIC_JWK, Algorithm, UsedAssertion
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.tokens import decode_base64url, hash_secret
 
@@ -42,7 +41,7 @@ class AssertionKeyRow(Protocol):
     credential_id: bytes
     principal_id: bytes
     tenant_id: bytes
-    public_jwk: str
+    public_jwk: Mapping[str, str]
 
 
 def verify_signature(key: PublicKey, signature: bytes, signed: bytes) -> None:
@@ -62,7 +61,6 @@ def verify_signature(key: PublicKey, signature: bytes, signed: bytes) -> None:
         key.verify(signature, signed, _PSS, SHA512())
 
 
-PUBLIC_JWK = "public_jwk"
 ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 ALGORITHMS: Mapping[Algorithm, str] = {
     Algorithm.ED25519: "EdDSA",
@@ -98,7 +96,7 @@ def peek_client_id(assertion: str) -> str | None:
     """Return the unverified client id in an assertion, or None if it cannot be parsed."""
     parsed = _parse_assertion(assertion)
     subject = None if parsed is None else parsed.claims.get("sub")
-    is_id = isinstance(subject, str) and (len(subject) <= 64 or get_document_host(subject))
+    is_id = isinstance(subject, str) and (len(subject) <= 64 or find_document_host(subject))
     return subject if is_id else None
 
 
@@ -158,7 +156,7 @@ def _find_signer(
     """
     kid, tried = parsed.header.get("kid"), 0
     for row in rows:
-        jwk = json.loads(row.public_jwk)
+        jwk = row.public_jwk
         names = (thumbprint(jwk), encode_id(Prefix.KEY, row.credential_id), jwk.get("kid"))
         algorithm, key = parse_jwk(jwk)
         if parsed.header.get("alg") != ALGORITHMS[algorithm] or kid not in (None, *names):

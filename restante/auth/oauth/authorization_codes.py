@@ -10,19 +10,17 @@ client that retries must not lose its login.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import timedelta
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
-from restante.auth.audiences import Audience
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.consent import Approval
-from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, find_remaining_scopes, sanitize_text
-from restante.auth.oauth.login_clients import get_document_host
+from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, load_remaining_scopes, sanitize_text
+from restante.auth.oauth.login_clients import find_document_host
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
 from restante.ids import Prefix, encode_id
@@ -35,22 +33,6 @@ LIFETIME = timedelta(minutes=5)
 _PREFIX = "rstc_"
 
 
-@dataclass(frozen=True, slots=True)
-class StoredCode:
-    """An unused authorization code. `description` names the client in lists of credentials."""
-
-    code_hash: bytes
-    client: str
-    description: str
-    redirect_uri: str
-    code_challenge: str
-    audience: Audience
-    tenant_id: bytes
-    principal_id: bytes
-    granted_scopes: str
-    approved_by: bytes
-
-
 def generate_code() -> str:
     """Return a new authorization code."""
     return new_secret(_PREFIX)
@@ -59,16 +41,16 @@ def generate_code() -> str:
 def save_code(session: Session, code: str, approval: Approval, *, code_challenge: str) -> None:
     """Store the code of an approved login. `code_challenge` is an S256 challenge (RFC 7636)."""
     client, audience = approval.request.client, approval.request.audience
-    source = get_document_host(client.client_id) or client.client_id
-    session.execute(
-        insert(AuthorizationCode).values(
+    source = find_document_host(client.client_id) or client.client_id
+    session.add(
+        AuthorizationCode(
             code_hash=hash_secret(code),
             client=client.client_id,
             # The name comes last, so that a long one cannot push the verified part out.
             description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
             redirect_uri=approval.request.redirect_uri,
             code_challenge=code_challenge,
-            audience=audience.value,
+            audience=audience,
             tenant_id=approval.tenant_id,
             principal_id=approval.principal_id,
             granted_scopes=" ".join(approval.scopes),
@@ -76,14 +58,15 @@ def save_code(session: Session, code: str, approval: Approval, *, code_challenge
             expires_at=database_now(session) + LIFETIME,
         )
     )
+    session.flush()
 
 
 def lock_code(
     session: Session, code: str, *, client: str, redirect_uri: str | None, audit: AuditContext
-) -> StoredCode | None:
+) -> AuthorizationCode | None:
     """Lock a code that this client can redeem. For any other code, audit why and return None."""
-    query = select(AuthorizationCode.__table__).filter_by(code_hash=hash_secret(code))
-    row = session.execute(query.with_for_update()).one_or_none()
+    query = select(AuthorizationCode).filter_by(code_hash=hash_secret(code))
+    row = session.scalar(query.with_for_update())
     if row is None:
         record_code_denial(session, None, "unknown", audit=audit)
         return None
@@ -96,20 +79,19 @@ def lock_code(
     elif row.expires_at <= database_now(session):
         reason = "expired"
     else:
-        fields = {name: getattr(row, name) for name in StoredCode.__slots__}
-        return StoredCode(**fields | {"audience": Audience(row.audience)})
+        return row
     record_code_denial(session, row.principal_id, reason, audit=audit)
     return None
 
 
 def redeem_code(
-    session: Session, code: StoredCode, *, user_agent: str | None, audit: AuditContext
+    session: Session, code: AuthorizationCode, *, user_agent: str | None, audit: AuditContext
 ) -> LoginGrant | None:
     """Use up a locked code whose PKCE verifier has been checked, and start its login.
 
     Returns None if the agent is no longer active, or has lost all the approved scopes.
     """
-    scopes = find_remaining_scopes(session, code)
+    scopes = load_remaining_scopes(session, code)
     if not scopes:
         record_code_denial(session, code.principal_id, NO_SCOPES_LEFT, audit=audit)
         return None
@@ -126,11 +108,8 @@ def redeem_code(
         description=code.description,
     )
     grant = create_family(session, login, now=database_now(session))
-    session.execute(
-        update(AuthorizationCode)
-        .filter_by(code_hash=code.code_hash)
-        .values(family_id=grant.family_id)
-    )
+    code.family_id = grant.family_id
+    session.flush()
     target = encode_id(Prefix.AGENT, code.principal_id)
     record(session, code.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="browser")
     return grant

@@ -17,10 +17,9 @@ from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.oauth.login_clients import (
-    LoginClient,
     build_client,
+    find_document_host,
     find_login_client,
-    get_document_host,
     serialize_keys,
 )
 from restante.auth.rate_limits import limit_attempts
@@ -28,7 +27,7 @@ from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import MAX_RESPONSE_BYTES, Purpose
 from restante.errors import RateLimited
-from restante.models.auth import AuthorizationCode, Login, RefreshToken
+from restante.models.auth import AuthorizationCode, Login, OAuthClient, RefreshToken
 from restante.semaphore import ANONYMOUS
 from restante.tokens import hash_secret
 
@@ -38,7 +37,7 @@ TIMEOUT_SECONDS = 5.0
 T = TypeVar("T")
 
 
-def fetch_client(egress: Egress, client_id: str) -> LoginClient | None:
+def fetch_client(egress: Egress, client_id: str) -> OAuthClient | None:
     """Fetch the document at `client_id`. Call this only for an administrator, outside a transaction.
 
     Returns:
@@ -87,7 +86,7 @@ def _fetch(egress: Egress, url: str, parse: Callable[[dict[str, Any]], T]) -> T 
         "Could not use the metadata document or the keys of an OAuth client.",
         extra={
             "tag": "client_document_refused",
-            "host": get_document_host(url),
+            "host": find_document_host(url),
             "cause": reason,
         },
     )
@@ -114,7 +113,7 @@ def _download(egress: Egress, url: str) -> dict[str, Any]:
         raise ValueError("the document is not a JSON object with unique fields") from None
 
 
-def _parse_document(url: str, document: dict[str, Any]) -> LoginClient:
+def _parse_document(url: str, document: dict[str, Any]) -> OAuthClient:
     if document.get("client_id") != url:
         raise ValueError("the document's client_id differs from its URL")
     uris = document.get("redirect_uris")

@@ -10,19 +10,19 @@ from dataclasses import dataclass
 
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.grants import get_grants
-from restante.accounts.members import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action, abbreviate
-from restante.auth.audiences import Audience
 from restante.auth.oauth.device_approval import (
     MAX_OFFERED_SCOPES,
     check_selected_scopes,
     require_agent,
 )
-from restante.auth.oauth.login_clients import APPROVED_LIFETIME, LoginClient, keep_client
+from restante.auth.oauth.login_clients import APPROVED_LIFETIME, keep_client
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.ids import Prefix, encode_id
+from restante.models.auth import Audience, OAuthClient
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.permissions.token_scopes import MAX_SCOPES, expand_grants
@@ -34,7 +34,7 @@ _SUGGESTED_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, 
 class LoginRequest:
     """A client's validated request. `scopes` is empty if the client leaves them to the member."""
 
-    client: LoginClient
+    client: OAuthClient
     redirect_uri: str
     scopes: Sequence[str]
     audience: Audience

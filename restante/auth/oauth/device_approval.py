@@ -14,14 +14,12 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Protocol
 
-from sqlalchemy import func, select, update
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus, load_agent
+from restante.accounts.clients import load_agent
 from restante.accounts.grants import get_grants
-from restante.accounts.members import Member
 from restante.accounts.names import find_agent_id_by_name, load_client_name
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
@@ -32,28 +30,18 @@ from restante.crypto import derive_key
 from restante.egress.addresses import get_network
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.models.accounts import Client
-from restante.models.auth import Credential, DeviceAuthorization, Login
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.models.auth import GRANTED, Credential, DeviceAuthorization, Login
+from restante.models.members import Member
 from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import GRANTED, MAX_SCOPES, InvalidScope, expand_grants
+from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, expand_grants
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader
 
 USER_CODE_ALPHABET = "BCDFGHJKLMNPQRSTVWXZ"
 """There are no vowels, to avoid words, and no digits, to avoid confusing 0 and O."""
 USER_CODE_LENGTH = 10
 """There are 20^10 codes. A tenant's 2,000 guesses per code lifetime succeed with odds of 2^-32."""
-
-
-class DeviceRequestRow(Protocol):
-    """The columns that decide which members can see a device login."""
-
-    tenant_id: bytes | None
-    status: str
-    decided_by: bytes | None
-    expires_at: datetime
 
 
 class UserCodes:
@@ -114,34 +102,19 @@ class Decision(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DeviceRequest:
-    """A device's request to log in. Times are in UTC.
+    """A locked device authorization, and the agent that it names in the member's tenant.
 
-    Attributes:
-        principal_id: The agent, or None if the member must pick or create one.
-        requested_agent: The agent name that the device sent, if any.
-        requested_scopes: The requested scopes, or None for all of the agent's grants.
-        decided: The decision that this same member has already made, if any.
-        granted_scopes: The scopes that the device received or `GRANTED`, if it was approved.
+    `principal_id` is None if the member must pick or create an agent.
     """
 
-    code_hash: bytes
-    client: str
+    authorization: DeviceAuthorization
     principal_id: bytes | None
     agent_name: str | None
-    requested_agent: str | None
-    requested_scopes: str | None
-    host: str | None
-    user_agent: str | None
-    address: str | None
-    created_at: datetime
-    expires_at: datetime
-    decided: Decision | None = None
-    granted_scopes: str | None = None
 
-
-_REQUESTS = RowLoader(
-    DeviceRequest, DeviceAuthorization.__table__, code_hash=DeviceAuthorization.device_code_hash
-)
+    @property
+    def decided(self) -> Decision | None:
+        """The decision that this same member has already made, if any."""
+        return _DECISIONS.get(self.authorization.status)
 
 
 def find_device_request(
@@ -164,10 +137,10 @@ def find_device_request(
         subjects.append(f"{tenant_subject}:{get_network(audit.address)}")
     check_failure_limit(session, subjects, limit=MAX_WRONG_CODES)
     check_failure_limit(session, [tenant_subject], limit=MAX_WRONG_CODES_PER_TENANT)
-    query = _REQUESTS.select(
-        DeviceAuthorization.tenant_id, DeviceAuthorization.status, DeviceAuthorization.decided_by
-    ).where(DeviceAuthorization.user_code_hash.in_(get_user_codes(session).hashes(user_code)))
-    row = session.execute(query.with_for_update()).one_or_none()
+    query = select(DeviceAuthorization).where(
+        DeviceAuthorization.user_code_hash.in_(get_user_codes(session).hashes(user_code))
+    )
+    row = session.scalars(query.with_for_update()).one_or_none()
     # Read the clock in every case, so that timing does not reveal whether the code exists.
     now = database_now(session)
     if row is None or not _is_visible(row, member, now):
@@ -179,8 +152,7 @@ def find_device_request(
     if agent_id is None and row.requested_agent and member.tenant_id:
         agent_id = find_agent_id_by_name(session, member.tenant_id, row.requested_agent)
     agent_name = load_client_name(session, agent_id) if agent_id else None
-    request = _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
-    return replace(request, principal_id=agent_id)
+    return DeviceRequest(row, agent_id, agent_name)
 
 
 _DECISIONS = {
@@ -190,7 +162,7 @@ _DECISIONS = {
 }
 
 
-def _is_visible(row: DeviceRequestRow, member: Member, now: datetime) -> bool:
+def _is_visible(row: DeviceAuthorization, member: Member, now: datetime) -> bool:
     if member.tenant_id is None or row.tenant_id not in (None, member.tenant_id):
         return False
     if row.status == "pending":
@@ -230,7 +202,9 @@ def approve(
     request = find_device_request(session, user_code, member=member, audit=audit)
     if request is None or member.tenant_id is None or request.decided:
         return request
-    agent_id = request.principal_id or (None if request.requested_agent else principal_id)
+    agent_id = request.principal_id or (
+        None if request.authorization.requested_agent else principal_id
+    )
     if agent_id is None or principal_id not in (None, agent_id):
         raise NotFound
     agent_name = require_agent(session, member.tenant_id, agent_id)
@@ -240,17 +214,15 @@ def approve(
     selected = dict.fromkeys(map(str, review.granted_scopes) if scopes is None else scopes)
     is_everything = selected.keys() == set(map(str, review.granted_scopes))
     granted = listed = " ".join(selected)
-    if selected and is_everything and request.requested_scopes is None:
+    if selected and is_everything and request.authorization.requested_scopes is None:
         granted, listed = GRANTED, f"all current and future scopes, now {listed}"
     else:
         check_selected_scopes(selected, review.granted_scopes)
     target = encode_id(Prefix.AGENT, agent_id)
     reason = f"{_describe_location(request)}: {listed}"
     record(session, member.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
-    approved = replace(
-        request, principal_id=agent_id, agent_name=agent_name, granted_scopes=granted
-    )
-    return _save_decision(session, approved, member, Decision.APPROVED)
+    approved = replace(request, principal_id=agent_id, agent_name=agent_name)
+    return _save_decision(session, approved, member, Decision.APPROVED, granted)
 
 
 def deny(
@@ -265,7 +237,9 @@ def deny(
     if request is None or request.decided:
         return request
     target = (
-        encode_id(Prefix.AGENT, request.principal_id) if request.principal_id else request.client
+        encode_id(Prefix.AGENT, request.principal_id)
+        if request.principal_id
+        else request.authorization.client
     )
     reason = _describe_location(request)
     record(session, member.tenant_id, audit, Action.DEVICE_DENY, target, reason=reason)
@@ -273,24 +247,18 @@ def deny(
 
 
 def _save_decision(
-    session: Session, request: DeviceRequest, member: Member, decision: Decision
+    session: Session,
+    request: DeviceRequest,
+    member: Member,
+    decision: Decision,
+    granted: str | None = None,
 ) -> DeviceRequest:
-    session.execute(
-        update(DeviceAuthorization)
-        .where(
-            DeviceAuthorization.device_code_hash == request.code_hash,
-            DeviceAuthorization.status == "pending",
-        )
-        .values(
-            status=decision.value,
-            tenant_id=member.tenant_id,
-            principal_id=request.principal_id,
-            granted_scopes=request.granted_scopes,
-            decided_by=member.id,
-            decided_at=database_now(session),
-        )
-    )
-    return replace(request, decided=decision)
+    stored, now = request.authorization, database_now(session)
+    stored.status, stored.decided_by, stored.decided_at = decision.value, member.id, now
+    stored.tenant_id, stored.principal_id = member.tenant_id, request.principal_id
+    stored.granted_scopes = granted
+    session.flush()
+    return request
 
 
 def require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> str:
@@ -302,7 +270,12 @@ def require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> st
 
 
 def _describe_location(request: DeviceRequest) -> str:
-    return " at ".join(filter(None, (abbreviate(request.host) or "a device", request.address)))
+    return " at ".join(
+        filter(
+            None,
+            (abbreviate(request.authorization.host) or "a device", request.authorization.address),
+        )
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,7 +329,9 @@ def review_device(
     agent = load_agent(session, tenant_id, principal_id)
     grants = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
     granted = {str(scope): scope for scope in grants}
-    requested = (device.requested_scopes or "").split() or list(granted)[:MAX_OFFERED_SCOPES]
+    requested = (device.authorization.requested_scopes or "").split() or list(granted)[
+        :MAX_OFFERED_SCOPES
+    ]
     blocked_reason = None
     if agent.status is not ClientStatus.ACTIVE:
         blocked_reason = f"This agent is {agent.status}."
@@ -398,15 +373,14 @@ def list_agent_choices(
 
 
 def _count_logins(session: Session, principal_id: bytes) -> tuple[int, datetime | None]:
-    family = Login
     row = session.execute(
-        select(func.count(), func.max(family.refreshed_at))
+        select(func.count(), func.max(Login.refreshed_at))
         .select_from(Login)
-        .join(Credential, Credential.credential_id == family.family_id)
+        .join(Login.credential)
         .where(
-            family.principal_id == principal_id,
+            Login.principal_id == principal_id,
             Credential.revoked_at.is_(None),
-            family.expires_at > database_now(session),
+            Login.expires_at > database_now(session),
         )
     ).one()
     return row[0], row[1]

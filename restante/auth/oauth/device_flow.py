@@ -10,12 +10,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
-from typing import Any, Protocol
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import Row, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.grants import load_login_scopes
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -28,10 +26,11 @@ from restante.auth.oauth.refresh_tokens import (
     recover_new_login,
 )
 from restante.ids import Prefix, decode_id, encode_id
-from restante.models.accounts import Client
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, PrincipalKind
+from restante.models.auth import GRANTED, AuthorizationCode, DeviceAuthorization
+from restante.models.types import not_null
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope
-from restante.permissions.token_scopes import GRANTED, InvalidScope, check_scope_count, split_scopes
+from restante.permissions.token_scopes import InvalidScope, check_scope_count, split_scopes
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
@@ -46,17 +45,6 @@ _MAX_INTERVAL_SECONDS = 300
 _PREFIX = "rstd_"
 
 
-class ApprovedDeviceRow(Protocol):
-    """An approved login, which always has an agent and a tenant."""
-
-    @property
-    def principal_id(self) -> bytes: ...
-    @property
-    def tenant_id(self) -> bytes: ...
-    @property
-    def granted_scopes(self) -> str | None: ...
-
-
 class DevicePollError(StrEnum):
     """The errors that a polling device can receive (RFC 8628, section 3.5)."""
 
@@ -68,7 +56,7 @@ class DevicePollError(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class DeviceAuthorization:
+class DeviceCodes:
     """The contents of a device authorization response (RFC 8628, section 3.2)."""
 
     device_code: str = field(repr=False)
@@ -91,7 +79,7 @@ def start_device_login(
     host: str | None = None,
     user_agent: str | None = None,
     address: str | None = None,
-) -> DeviceAuthorization | None:
+) -> DeviceCodes | None:
     """Start a device login and return its codes.
 
     Returns None if `client` is neither the id of an active agent nor `ANY_AGENT`. `agent_name` is
@@ -107,8 +95,8 @@ def start_device_login(
     codes = get_user_codes(session)
     device_code, user_code = new_secret(_PREFIX), codes.make()
     now = database_now(session)
-    session.execute(
-        insert(models.auth.DeviceAuthorization).values(
+    session.add(
+        DeviceAuthorization(
             device_code_hash=hash_secret(device_code),
             user_code_hash=codes.hashed(user_code),
             client=client,
@@ -124,9 +112,8 @@ def start_device_login(
             expires_at=now + LIFETIME,
         )
     )
-    return DeviceAuthorization(
-        device_code, user_code, int(LIFETIME.total_seconds()), INTERVAL_SECONDS
-    )
+    session.flush()
+    return DeviceCodes(device_code, user_code, int(LIFETIME.total_seconds()), INTERVAL_SECONDS)
 
 
 def poll_device_login(
@@ -144,9 +131,9 @@ def poll_device_login(
 
     The caller must commit in either case, because the time of the poll is recorded.
     """
-    is_this_device = models.auth.DeviceAuthorization.device_code_hash == hash_secret(device_code)
-    row = session.execute(
-        select(models.auth.DeviceAuthorization.__table__).where(is_this_device).with_for_update()
+    is_this_device = DeviceAuthorization.device_code_hash == hash_secret(device_code)
+    row = session.scalars(
+        select(DeviceAuthorization).where(is_this_device).with_for_update()
     ).one_or_none()
     now = database_now(session)
     may_be_spent = row.status == "spent" if row else device_code.startswith(_PREFIX)  # Or pruned.
@@ -163,31 +150,27 @@ def poll_device_login(
         return DevicePollError.EXPIRED
     wait = timedelta(seconds=row.interval_seconds)
     if row.polled_at is not None and now - row.polled_at < wait:
-        longer_interval = min(row.interval_seconds + SLOW_DOWN_SECONDS, _MAX_INTERVAL_SECONDS)
-        session.execute(
-            update(models.auth.DeviceAuthorization)
-            .where(is_this_device)
-            .values(polled_at=now, interval_seconds=longer_interval)
-        )
+        row.interval_seconds = min(row.interval_seconds + SLOW_DOWN_SECONDS, _MAX_INTERVAL_SECONDS)
+        row.polled_at = now
+        session.flush()
         return DevicePollError.SLOW_DOWN
     if row.status == "pending":
-        session.execute(
-            update(models.auth.DeviceAuthorization).where(is_this_device).values(polled_at=now)
-        )
+        row.polled_at = now
+        session.flush()
         return DevicePollError.PENDING
     redeemed = change_rows(
         session,
-        update(models.auth.DeviceAuthorization)
-        .where(is_this_device, models.auth.DeviceAuthorization.status == "approved")
+        update(DeviceAuthorization)
+        .where(is_this_device, DeviceAuthorization.status == "approved")
         .values(status="spent"),
     )
-    scopes = find_remaining_scopes(session, row)
-    agent = encode_id(Prefix.AGENT, row.principal_id)
+    scopes = load_remaining_scopes(session, row)
+    agent = encode_id(Prefix.AGENT, not_null(row.principal_id))
     if not redeemed or not scopes:
         return _refuse_code(session, agent, NO_SCOPES_LEFT, audit)
     login = ApprovedDevice(
-        principal_id=row.principal_id,
-        tenant_id=row.tenant_id,
+        principal_id=not_null(row.principal_id),
+        tenant_id=not_null(row.tenant_id),
         client=client,
         scopes=scopes,
         follows_grants=row.granted_scopes == GRANTED,
@@ -205,14 +188,17 @@ def _refuse_code(session: Session, client: str, why: str, audit: AuditContext) -
     return DevicePollError.INVALID
 
 
-def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset[Scope]:
+def load_remaining_scopes(
+    session: Session, row: DeviceAuthorization | AuthorizationCode
+) -> frozenset[Scope]:
     """Return the approved scopes that are still granted, or none if the agent is not active."""
-    if _find_active_agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
+    agent = _find_active_agent(session, encode_id(Prefix.AGENT, not_null(row.principal_id)))
+    if agent is None:
         return frozenset()
-    return load_login_scopes(session, row.tenant_id, row.principal_id, row.granted_scopes or "")
+    return load_login_scopes(session, agent.tenant_id, agent.principal_id, row.granted_scopes or "")
 
 
-def _find_active_agent(session: Session, client: str) -> Any:
+def _find_active_agent(session: Session, client: str) -> Row[bytes, bytes] | None:
     return session.execute(
         select(Client.principal_id, Client.tenant_id).filter_by(
             principal_id=decode_id(Prefix.AGENT, client) or bytes(16),

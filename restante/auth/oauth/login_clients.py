@@ -11,19 +11,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
 from datetime import timedelta
 from typing import Any
 from urllib.parse import unquote
 
 import orjson
-from sqlalchemy import ColumnElement, Update, delete, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Update, delete, func, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante.accounts.approved_logins import list_client_logins, revoke_logins
 from restante.accounts.names import check_name
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
+from restante.auth.approved_logins import list_client_logins, revoke_logins
 from restante.auth.oauth.device_flow import sanitize_text
 from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
 from restante.auth.rate_limits import limit_attempts
@@ -34,7 +33,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.models.auth import AuthorizationCode, OAuthClient
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows
+from restante.storage.loading import change_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
@@ -49,40 +48,17 @@ APPROVED_LIFETIME = timedelta(days=365)
 _MAX_NAME_LENGTH = 80
 
 
-@dataclass(frozen=True, slots=True)
-class LoginClient:
-    """A client that logs in through a browser.
-
-    Attributes:
-        client_id: `cli_…` for a registered client, or the URL of the client's metadata document.
-        name: The name to display. It is untrusted unless `is_verified` is set.
-        is_verified: Whether the server's administrator registered the client.
-        is_public: Whether the client may redeem codes and refresh tokens without credentials.
-        jwks: The client's public keys as JSON. With `jwks_uri`, they are the last ones fetched.
-    """
-
-    client_id: str
-    name: str
-    redirect_uris: tuple[str, ...]
-    is_verified: bool = False
-    is_public: bool = True
-    secret_hash: bytes | None = None
-    jwks: str | None = None
-    jwks_uri: str | None = None
-
-    def allows_redirect(self, uri: str) -> bool:
-        """Return whether an authorization response may be sent to this URI."""
-        return any(matches_redirect_uri(uri, registered) for registered in self.redirect_uris)
+def allows_redirect(client: OAuthClient, uri: str) -> bool:
+    """Return whether an authorization response may be sent to this URI."""
+    return any(matches_redirect_uri(uri, registered) for registered in client.redirect_uris)
 
 
-_CLIENTS = RowLoader(
-    LoginClient, OAuthClient.__table__, is_verified=OAuthClient.expires_at.is_(None)
-)
+_METADATA = ("client_id", "name", "redirect_uris", "is_public", "secret_hash", "jwks", "jwks_uri")
 _IS_OPENED = OAuthClient.network.like("tenant:%")
-_VERIFIED = _CLIENTS.select().where(OAuthClient.expires_at.is_(None))
+_VERIFIED = select(OAuthClient).where(OAuthClient.expires_at.is_(None))
 
 
-def get_document_host(client_id: str) -> str | None:
+def find_document_host(client_id: str) -> str | None:
     """Return the host and port of a client id that is a metadata document's URL, or else None.
 
     The URL must use https and have a path without dot segments.
@@ -114,8 +90,8 @@ def check_redirect_uris(uris: object) -> tuple[str, ...]:
     return tuple(dict.fromkeys(uris))
 
 
-def build_client(metadata: dict[str, Any]) -> LoginClient:
-    """Build an unverified client from its metadata (RFC 7591, section 2).
+def build_client(metadata: dict[str, Any]) -> OAuthClient:
+    """Build an unsaved, unverified client from its metadata (RFC 7591, section 2).
 
     Raises:
         ValueError: The keys are invalid, or the client has no way to authenticate.
@@ -127,14 +103,15 @@ def build_client(metadata: dict[str, Any]) -> LoginClient:
     methods = alternatives if isinstance(alternatives, list) else []
     preferred = metadata.get("token_endpoint_auth_method", None if methods else "none")
     is_public = "none" in (preferred, *methods)
-    if url is not None and not (isinstance(url, str) and get_document_host(url)):
+    if url is not None and not (isinstance(url, str) and find_document_host(url)):
         raise ValueError("jwks_uri must be an https URL with a path")
     if not (is_public or secret or keys or url):
         raise ValueError("token_endpoint_auth_method must be none, unless jwks or jwks_uri is set")
-    return LoginClient(
-        metadata["client_id"],
-        sanitize_text(name if isinstance(name, str) else "", _MAX_NAME_LENGTH) or "Unnamed client",
-        tuple(filter(str.isascii, metadata["redirect_uris"])),
+    return OAuthClient(
+        client_id=metadata["client_id"],
+        name=sanitize_text(name if isinstance(name, str) else "", _MAX_NAME_LENGTH)
+        or "Unnamed client",
+        redirect_uris=tuple(filter(str.isascii, metadata["redirect_uris"])),
         is_public=is_public,
         secret_hash=hash_secret(secret) if secret else None,
         jwks=serialize_keys(keys) if keys else None,
@@ -152,18 +129,19 @@ def serialize_keys(jwks: Any) -> str:
 
 def register_client(
     session: Session, name: str, redirect_uris: Sequence[str], *, audit: AuditContext
-) -> LoginClient:
+) -> OAuthClient:
     """Register a client. Raises ValidationFailed if the name or a redirect URI is invalid."""
     check_name(name)
     uris = check_redirect_uris(redirect_uris)
-    client = LoginClient(encode_id(Prefix.CLIENT, new_id()), name, uris, is_verified=True)
-    _insert(session, client)
+    client_id = encode_id(Prefix.CLIENT, new_id())
+    client = OAuthClient(client_id=client_id, name=name, redirect_uris=uris, is_public=True)
+    client = _insert(session, client, verified=True)
     reason = f"{name}: {' '.join(uris)}"
     record(session, None, audit, Action.CLIENT_CREATE, client.client_id, reason=reason)
     return client
 
 
-def save_self_registered(session: Session, client: LoginClient, address: str | None) -> None:
+def save_self_registered(session: Session, client: OAuthClient, address: str | None) -> None:
     """Store a client that registered itself. Raises RateLimited."""
     network = get_network(address)
     limit_attempts(session, f"register:{network}", limit=MAX_REGISTRATIONS_PER_MINUTE)
@@ -189,21 +167,25 @@ def _evict_excess(session: Session, pool: ColumnElement[bool]) -> None:
     Refusing clients when there are too many would let a flood lock everyone out. Instead, the
     network or tenant with the most loses its oldest ones.
     """
-    row = OAuthClient
     counts = session.execute(
-        select(row.network, func.count())
-        .where(row.network.is_not(None), pool)
-        .group_by(row.network)
-        .order_by(func.count().desc(), func.min(row.expires_at))
+        select(OAuthClient.network, func.count())
+        .where(OAuthClient.network.is_not(None), pool)
+        .group_by(OAuthClient.network)
+        .order_by(func.count().desc(), func.min(OAuthClient.expires_at))
     ).all()
     if (excess := sum(count for _, count in counts) - MAX_UNUSED_CLIENTS) > 0:
-        is_busiest = row.network == counts[0].network
-        query = select(row.row_id).where(is_busiest).order_by(row.expires_at).limit(excess)
+        is_busiest = OAuthClient.network == counts[0].network
+        query = (
+            select(OAuthClient.row_id)
+            .where(is_busiest)
+            .order_by(OAuthClient.expires_at)
+            .limit(excess)
+        )
         oldest = session.scalars(query).all()
-        session.execute(delete(OAuthClient).where(is_busiest, row.row_id.in_(oldest)))
+        session.execute(delete(OAuthClient).where(is_busiest, OAuthClient.row_id.in_(oldest)))
 
 
-def save_document(session: Session, client: LoginClient) -> None:
+def save_document(session: Session, client: OAuthClient) -> None:
     """Store or update the copy of a client's metadata document."""
     values = _serialize(client)
     if client.jwks_uri is not None:
@@ -231,49 +213,51 @@ def _update(client_id: str) -> Update:
     return update(OAuthClient).filter_by(row_id=get_row_id(client_id))
 
 
-def _serialize(client: LoginClient) -> dict[str, Any]:
-    values = {
-        name: value for name, value in asdict(client).items() if name in OAuthClient.__table__.c
-    }
-    return values | {"redirect_uris": orjson.dumps(client.redirect_uris).decode()}
+def _serialize(client: OAuthClient) -> dict[str, Any]:
+    return {name: getattr(client, name) for name in _METADATA}
 
 
-def _insert(session: Session, client: LoginClient, network: str | None = None) -> None:
+def _insert(
+    session: Session, client: OAuthClient, network: str | None = None, *, verified: bool = False
+) -> OAuthClient:
+    """Store a copy of an unsaved client, so that a retried transaction can use the original again."""
     now = database_now(session)
-    session.execute(
-        insert(OAuthClient).values(
-            **_serialize(client),
-            row_id=get_row_id(client.client_id),
-            network=network,
-            created_at=now,
-            expires_at=None if client.is_verified else now + UNUSED_LIFETIME,
-        )
+    stored = OAuthClient(
+        **_serialize(client),
+        row_id=get_row_id(client.client_id),
+        network=network,
+        created_at=now,
+        expires_at=None if verified else now + UNUSED_LIFETIME,
     )
+    session.add(stored)
+    session.flush()
+    return stored
 
 
-def find_login_client(session: Session, client_id: str) -> LoginClient | None:
+def find_login_client(session: Session, client_id: str) -> OAuthClient | None:
     """Return the client with this id, or None if it is unknown or has expired."""
-    if decode_id(Prefix.CLIENT, client_id) is None and get_document_host(client_id) is None:
+    if decode_id(Prefix.CLIENT, client_id) is None and find_document_host(client_id) is None:
         return None
-    row = OAuthClient
-    is_live = or_(row.expires_at.is_(None), row.expires_at > database_now(session))
-    query = _CLIENTS.select().where(row.row_id == get_row_id(client_id), row.client_id == client_id)
-    return _CLIENTS.first(session, query.where(is_live))
+    is_live = or_(OAuthClient.expires_at.is_(None), OAuthClient.expires_at > database_now(session))
+    query = select(OAuthClient).where(
+        OAuthClient.row_id == get_row_id(client_id), OAuthClient.client_id == client_id
+    )
+    return session.scalar(query.where(is_live))
 
 
-def find_registered_client_by_name(session: Session, name: str) -> LoginClient | None:
+def find_registered_client_by_name(session: Session, name: str) -> OAuthClient | None:
     """Return the oldest verified client with this name, or None."""
     query = _VERIFIED.where(OAuthClient.name == check_name(name))
-    return _CLIENTS.first(session, query.order_by(OAuthClient.row_id).limit(1))
+    return session.scalar(query.order_by(OAuthClient.row_id).limit(1))
 
 
 def list_registered_clients(
     session: Session, *, limit: int, token: str | None = None
-) -> Page[LoginClient]:
+) -> Page[OAuthClient]:
     """Return a page of verified clients, oldest first. Raises PageTokenInvalid."""
     list_key = ("oauth_clients",)
     page = fetch_page(session, _VERIFIED, list_key, by=OAuthClient.row_id, limit=limit, token=token)
-    return page.map(_CLIENTS.build)
+    return page.map(lambda row: row[0])
 
 
 def delete_registered_client(session: Session, client_id: str, *, audit: AuditContext) -> int:
@@ -283,7 +267,7 @@ def delete_registered_client(session: Session, client_id: str, *, audit: AuditCo
         NotFound: No registered client has this id.
     """
     client = find_login_client(session, client_id)
-    if client is None or get_document_host(client_id):
+    if client is None or find_document_host(client_id):
         raise NotFound(f"No client has the ID {client_id!r}. Run `restante client list`.")
     session.execute(delete(OAuthClient).where(OAuthClient.row_id == get_row_id(client_id)))
     session.execute(delete(AuthorizationCode).where(AuthorizationCode.client == client_id))

@@ -15,25 +15,28 @@ import hmac
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any
 
-from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import delete, select, update
+from sqlalchemy.orm import Session, joinedload
 
-from restante.accounts.approved_logins import DEVICE
+from restante.accounts.credentials import add_credential, delete_credentials, mark_revoked
 from restante.accounts.grants import load_login_scopes
-from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import Action, AuditContext
-from restante.auth.audiences import Audience, check_login_audience
+from restante.auth.audiences import check_login_audience
 from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
-from restante.ids import Prefix, encode_id, new_id
-from restante.models.accounts import Client
-from restante.models.auth import Credential, Login, RefreshToken, SigningKey
+from restante.models.auth import (
+    DEVICE,
+    GRANTED,
+    Audience,
+    Credential,
+    Login,
+    RefreshToken,
+    SigningKey,
+)
 from restante.permissions.scopes import Scope, parse_scope, parse_scopes
 from restante.permissions.token_scopes import (
-    GRANTED,
     InvalidScope,
     check_scope_count,
     drop_foreign_scopes,
@@ -98,23 +101,16 @@ def create_family(
     session: Session, login: ApprovedDevice, *, now: datetime, first_token: str | None = None
 ) -> LoginGrant:
     """Create a token family, and return it with its first refresh token, by default a random one."""
-    family_id = new_id()
-    session.execute(
-        insert(Credential).values(
-            credential_id=family_id,
-            principal_id=login.principal_id,
-            kind=DEVICE,
-            description=login.description,
-            created_at=now,
-        )
-    )
-    session.execute(
-        insert(Login).values(
+    family_id = add_credential(
+        session, login.principal_id, DEVICE, description=login.description
+    ).id
+    session.add(
+        Login(
             family_id=family_id,
             principal_id=login.principal_id,
             tenant_id=login.tenant_id,
             client=login.client,
-            audience=login.audience.value,
+            audience=login.audience,
             scopes=GRANTED if login.follows_grants else " ".join(sorted(map(str, login.scopes))),
             approved_by=login.approved_by,
             host=login.host,
@@ -125,15 +121,17 @@ def create_family(
             expires_at=now + FAMILY_LIFETIME,
         )
     )
+    session.flush()
     first_token = first_token or new_secret(_PREFIX)
-    session.execute(
-        insert(RefreshToken).values(
+    session.add(
+        RefreshToken(
             token_hash=hash_secret(first_token),
             family_id=family_id,
             created_at=now,
             expires_at=now + FAMILY_LIFETIME,
         )
     )
+    session.flush()
     scopes = frozenset(login.scopes)
     return LoginGrant(
         login.principal_id,
@@ -156,9 +154,9 @@ def recover_new_login(
     if family is None or _has_ended(family, database_now(session)):
         return None
     scopes = _resolve_scopes(session, family, None)
-    if family.client != client or family.status != "active" or not scopes:
+    if family.client != client or family.agent.status != "active" or not scopes:
         return None
-    audience, follows = Audience(family.audience), family.scopes == GRANTED
+    audience, follows = family.audience, family.scopes == GRANTED
     return LoginGrant(
         family.principal_id, family.tenant_id, family.family_id, scopes, token, audience, follows
     )
@@ -169,12 +167,16 @@ def extend_family(session: Session, family_id: bytes) -> bool:
     family, now = _lock_family_by_id(session, family_id), database_now(session)
     if family is None or _has_ended(family, now):
         return False
-    expiry, used_at = {"expires_at": now + FAMILY_LIFETIME}, RefreshToken.used_at
-    session.execute(update(Login).filter_by(family_id=family_id).values(expiry))
+    used_at = RefreshToken.used_at
+    family.expires_at = now + FAMILY_LIFETIME
+    session.flush()
     # Used tokens are kept to detect a copy, but must not pile up over many extensions.
     is_recent = used_at.is_(None) | (used_at > family.refreshed_at - FAMILY_LIFETIME)
     session.execute(
-        update(RefreshToken).filter_by(family_id=family_id).where(is_recent).values(expiry)
+        update(RefreshToken)
+        .filter_by(family_id=family_id)
+        .where(is_recent)
+        .values(expires_at=family.expires_at)
     )
     return True
 
@@ -184,8 +186,8 @@ def set_lost_at(session: Session, family_id: bytes | None, lost_at: datetime | N
     session.execute(update(Login).filter_by(family_id=family_id).values(lost_at=lost_at))
 
 
-def _has_ended(family: Any, now: datetime) -> bool:
-    return family.revoked_at is not None or family.expires_at <= now
+def _has_ended(family: Login, now: datetime) -> bool:
+    return family.credential.revoked_at is not None or family.expires_at <= now
 
 
 def _derive_child(key: bytes, parent: str, retry_key: str | None) -> str:
@@ -228,11 +230,10 @@ def rotate_refresh_token(
     if family is None:
         record_token_denial(session, client, "unknown refresh token", audit=audit)
         return None
-    token = session.execute(
-        select(RefreshToken.__table__).filter_by(token_hash=presented_hash)
-    ).one()
+    query = select(RefreshToken.used_at).where(RefreshToken.token_hash == presented_hash)
+    used_at = session.scalars(query).one()
     now = database_now(session)
-    target = encode_id(Prefix.AGENT, family.principal_id)
+    target = family.agent_id
     if _has_ended(family, now):
         record_token_denial(
             session, target, "the refresh token's login has expired or was revoked", audit=audit
@@ -240,9 +241,9 @@ def rotate_refresh_token(
         return None
     children = tokens.derive_children(presented, retry_key)
     child: str | None = children[0]
-    if token.used_at is not None:
+    if used_at is not None:
         grace = REUSE_GRACE if family.audience == Audience.API else BROWSER_REUSE_GRACE
-        may_repeat = retry_key or now - token.used_at <= grace
+        may_repeat = retry_key or now - used_at <= grace
         child = _find_unused(session, children) if may_repeat else None
     if family.client != client or child is None:
         mark_revoked(session, Credential.credential_id == family.family_id, now)
@@ -256,9 +257,9 @@ def rotate_refresh_token(
             session, family.tenant_id, audit, Action.REFRESH_REUSE, target, reason=reason
         )
         return None
-    audience = Audience(family.audience)
+    audience = family.audience
     check_login_audience(requested_audience, audience)
-    is_active = family.status == "active"
+    is_active = family.agent.status == "active"
     scopes = _resolve_scopes(session, family, requested_scope) if is_active else frozenset()
     if (
         not scopes
@@ -276,13 +277,15 @@ def rotate_refresh_token(
         record_token_denial(
             session, target, f"the refresh token is invalid ({reason})", audit=audit
         )
-        if family.status == "disabled":
+        if family.agent.status == "disabled":
             raise AgentDisabled
         set_lost_at(session, family.family_id, now)  # The device deletes a rejected token.
         return None
-    if token.used_at is None and not _replace_token(session, token, child, family=family, now=now):
+    if used_at is None and not _replace_token(
+        session, presented_hash, child, family=family, now=now
+    ):
         return None
-    if token.used_at is not None and now - token.used_at > BROWSER_REUSE_GRACE:
+    if used_at is not None and now - used_at > BROWSER_REUSE_GRACE:
         reason = "a refresh was repeated late, after a lost response or by a copy of the login"
         record(session, family.tenant_id, audit, Action.REFRESH_REPEAT, target, reason=reason)
     return LoginGrant(
@@ -290,28 +293,25 @@ def rotate_refresh_token(
     )
 
 
-def _lock_family(session: Session, token_hash: bytes) -> Any:
+def _lock_family(session: Session, token_hash: bytes) -> Login | None:
     """Lock the credential of the token's family, which serialises concurrent refreshes."""
     family_id = session.scalar(select(RefreshToken.family_id).filter_by(token_hash=token_hash))
     return None if family_id is None else _lock_family_by_id(session, family_id)
 
 
-def _lock_family_by_id(session: Session, family_id: bytes) -> Any:
+def _lock_family_by_id(session: Session, family_id: bytes) -> Login | None:
     revoked = session.execute(
         select(Credential.revoked_at).filter_by(credential_id=family_id).with_for_update()
     ).one_or_none()
     return None if revoked is None else find_family(session, family_id)
 
 
-def find_family(session: Session, family_id: bytes) -> Any:
-    """Return a family's row with its credential's `revoked_at` and its agent's `status`, or None."""
-    query = (
-        select(Login.__table__, Credential.revoked_at, Client.status)
-        .join(Credential, Credential.credential_id == Login.family_id)
-        .join(Client, Client.principal_id == Login.principal_id)
-        .where(Login.family_id == family_id)
+def find_family(session: Session, family_id: bytes) -> Login | None:
+    """Return a login with its credential and its agent, or None."""
+    query = select(Login).options(
+        joinedload(Login.credential, innerjoin=True), joinedload(Login.agent, innerjoin=True)
     )
-    return session.execute(query).one_or_none()
+    return session.scalar(query.where(Login.family_id == family_id))
 
 
 def _find_unused(session: Session, candidates: Sequence[str]) -> str | None:
@@ -324,7 +324,9 @@ def _find_unused(session: Session, candidates: Sequence[str]) -> str | None:
     return None if found is None else by_hash[found]
 
 
-def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
+def _resolve_scopes(
+    session: Session, family: Login, requested_scope: str | None
+) -> frozenset[Scope]:
     current = load_login_scopes(session, family.tenant_id, family.principal_id, family.scopes)
     approved = current | parse_scopes(family.scopes.split())
     texts = split_scopes(requested_scope)
@@ -339,27 +341,29 @@ def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) 
     return current & parse_scopes(texts) if texts else current
 
 
-def _replace_token(session: Session, token: Any, child: str, *, family: Any, now: datetime) -> bool:
+def _replace_token(
+    session: Session, token_hash: bytes, child: str, *, family: Login, now: datetime
+) -> bool:
     result = change_rows(
         session,
         update(RefreshToken)
-        .filter_by(token_hash=token.token_hash, used_at=None)
+        .filter_by(token_hash=token_hash, used_at=None)
         .values(used_at=now, child_hash=hash_secret(child)),
     )
     if not result:
         return False
-    session.execute(
-        insert(RefreshToken).values(
+    session.add(
+        RefreshToken(
             token_hash=hash_secret(child),
             family_id=family.family_id,
-            parent_hash=token.token_hash,
+            parent_hash=token_hash,
             created_at=now,
             expires_at=family.expires_at,
         )
     )
-    session.execute(
-        update(Login).filter_by(family_id=family.family_id).values(refreshed_at=now, lost_at=None)
-    )
+    session.flush()
+    family.refreshed_at, family.lost_at = now, None
+    session.flush()
     return True
 
 
@@ -377,7 +381,7 @@ def prune_families(session: Session) -> int:
         .limit(BATCH_SIZE)
     ).all()
     if expired_ids:
-        for table in (SigningKey.__table__, Credential.__table__):
-            session.execute(delete(table).where(table.c.credential_id.in_(expired_ids)))
+        session.execute(delete(SigningKey).where(SigningKey.credential_id.in_(expired_ids)))
+        delete_credentials(session, expired_ids)
         session.execute(delete(Login).where(Login.family_id.in_(expired_ids)))
     return len(expired_ids)

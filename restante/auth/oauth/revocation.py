@@ -9,28 +9,23 @@ Revoking an access token ends only that token. Revoking a refresh token ends the
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
-from typing import Any
 
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, joinedload
 
+from restante.accounts.credentials import mark_revoked
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import load_login_scopes
 from restante.accounts.names import find_client_tenant_id
-from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.access_tokens import Claims, verify
-from restante.auth.audiences import Audience
 from restante.auth.authenticator import Authenticator
 from restante.auth.oauth.refresh_tokens import find_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
-from restante.ids import Prefix, encode_id
-from restante.models.auth import Credential, RefreshToken, RevokedToken
+from restante.models.auth import GRANTED, Audience, Credential, Login, RefreshToken, RevokedToken
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import GRANTED
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
@@ -44,25 +39,18 @@ class TokenHolder:
     authenticated: AuthenticatedClient | None
 
 
-@dataclass(frozen=True, slots=True)
-class StoredRefreshToken:
-    """A stored refresh token. `family` is the database row of its device login."""
-
-    family: Any
-    created_at: datetime
-    used: bool
-
-
 def find_own_token(
     session: Session, token: str, *, holder: TokenHolder, keys: TokenKeys
-) -> Claims | StoredRefreshToken | None:
+) -> Claims | RefreshToken | None:
     """Return the token if it belongs to the holder, or None if it is unknown or another client's.
 
     An authenticated client owns every token of its principal. A public client owns the tokens of
     device logins made under its client id. For an access token, this checks the signature, key and
     lifetime, but not revocation.
     """
-    refresh = _find_refresh_token(session, token)
+    query = select(RefreshToken).where(RefreshToken.token_hash == hash_secret(token))
+    login = joinedload(RefreshToken.family, innerjoin=True)
+    refresh = session.scalar(query.options(login.joinedload(Login.credential, innerjoin=True)))
     if refresh is not None:
         return refresh if _is_owner(holder, refresh.family.principal_id, refresh.family) else None
     now = to_unix_time(database_now(session))
@@ -74,19 +62,10 @@ def find_own_token(
     return claims if _is_owner(holder, claims.principal_id, family) else None
 
 
-def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
+def _is_owner(holder: TokenHolder, principal_id: bytes, family: Login | None) -> bool:
     if holder.authenticated is not None:
         return holder.authenticated.principal_id == principal_id
     return family is not None and bool(family.client == holder.client_id)
-
-
-def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | None:
-    query = select(RefreshToken.__table__).filter_by(token_hash=hash_secret(token))
-    row = session.execute(query).one_or_none()
-    family = None if row is None else find_family(session, row.family_id)
-    if row is None or family is None:
-        return None
-    return StoredRefreshToken(family, row.created_at, row.used_at is not None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +95,7 @@ def introspect(
 ) -> ActiveToken | None:
     """Describe one of the client's own active tokens. Return None for any other token."""
     owned = find_own_token(session, token, holder=TokenHolder(name, client), keys=keys)
-    if isinstance(owned, StoredRefreshToken):
+    if isinstance(owned, RefreshToken):
         return _introspect_refresh_token(session, owned)
     if owned is None:
         return None
@@ -129,15 +108,15 @@ def introspect(
     )
 
 
-def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> ActiveToken | None:
+def _introspect_refresh_token(session: Session, stored: RefreshToken) -> ActiveToken | None:
     family, now = stored.family, database_now(session)
     until = family.expires_at
-    if stored.used or family.revoked_at is not None or until <= now:
+    if stored.used_at or family.credential.revoked_at is not None or until <= now:
         return None
     scopes = load_login_scopes(session, family.tenant_id, family.principal_id, family.scopes)
     if not scopes and family.scopes != GRANTED:
         return None
-    subject = encode_id(Prefix.AGENT, family.principal_id)
+    subject = family.agent_id
     issued_at, expires_at = int(to_unix_time(stored.created_at)), int(to_unix_time(until))
     return ActiveToken(scopes, family.client, subject, issued_at, expires_at, None)
 
@@ -153,12 +132,12 @@ def revoke(
     owned = find_own_token(session, token, holder=holder, keys=keys)
     if owned is None:
         return None
-    if isinstance(owned, StoredRefreshToken):
+    if isinstance(owned, RefreshToken):
         family = owned.family
-        if family.revoked_at is None:
+        if family.credential.revoked_at is None:
             is_family = Credential.credential_id == family.family_id
             mark_revoked(session, is_family, database_now(session))
-            target = encode_id(Prefix.AGENT, family.principal_id)
+            target = family.agent_id
             reason = "refresh token and its device login"
             record(session, family.tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason)
         return bytes(family.principal_id)

@@ -11,7 +11,6 @@ import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import StrEnum
 from functools import cache
 from math import gcd, isqrt, prod
 from typing import Any
@@ -19,17 +18,8 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from http_message_signatures import HTTPSignatureAlgorithm, algorithms
 
+from restante.models.auth import Algorithm
 from restante.tokens import encode_base64url
-
-
-class Algorithm(StrEnum):
-    """The supported signature algorithms, named as in RFC 9421, section 6.2."""
-
-    HMAC_SHA256 = "hmac-sha256"
-    ED25519 = "ed25519"
-    ECDSA_P256_SHA256 = "ecdsa-p256-sha256"
-    RSA_PSS_SHA512 = "rsa-pss-sha512"
-
 
 _VERIFIERS: dict[Algorithm, type[HTTPSignatureAlgorithm]] = {
     Algorithm.HMAC_SHA256: algorithms.HMAC_SHA256,

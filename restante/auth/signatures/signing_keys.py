@@ -7,17 +7,14 @@ shared secret, and an agent has at most four public keys. Asking for either is s
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import insert, or_, select, update
+from sqlalchemy import Select, or_, select, update
 from sqlalchemy.orm import Session
 
-from restante import models
 from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
@@ -25,11 +22,11 @@ from restante.auth.signatures import jwk
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
-from restante.models.auth import Credential
+from restante.models.auth import Algorithm, Credential, SigningKey
 from restante.models.database import DatabaseEpoch
-from restante.models.types import AnySelect
+from restante.models.types import not_null
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.loading import RowLoader, as_public_id, change_rows, count_rows
+from restante.storage.loading import change_rows, count_rows
 from restante.storage.lookups import lock_principal
 from restante.tokens import new_secret
 
@@ -37,26 +34,6 @@ MAX_PUBLIC_KEYS = 4
 LIFETIME = timedelta(days=1)
 SIGNING_KEY_ENCRYPTION_PURPOSE = "signing-keys"
 _SECRET_PREFIX = "rstk_"
-
-
-@dataclass(frozen=True, slots=True)
-class SigningKey:
-    """An agent's signing key. Without `expires_at`, it lasts until it or its credential is revoked."""
-
-    key_id: str
-    algorithm: jwk.Algorithm
-    created_at: datetime
-    expires_at: datetime | None
-    public_jwk: dict[str, str] | None = None
-    # Set only on a shared secret that `mint` returns.
-    secret: str | None = field(default=None, repr=False)
-
-
-_KEYS = RowLoader(
-    SigningKey,
-    models.auth.SigningKey.__table__,
-    key_id=as_public_id(models.auth.SigningKey.key_id, Prefix.KEY),
-)
 
 
 class SigningKeys:
@@ -72,34 +49,28 @@ class SigningKeys:
         *,
         credential_id: bytes,
         audit: AuditContext = IN_PROCESS,
-    ) -> SigningKey:
-        """Return the credential's shared secret, or a new one if half of its day has passed."""
+    ) -> tuple[SigningKey, str]:
+        """Return the credential's key and its secret, or new ones if half of its day has passed."""
         lock_principal(session, principal_id)
         now = database_now(session)
         current = _select_live(principal_id, now).where(
-            models.auth.SigningKey.credential_id == credential_id,
-            models.auth.SigningKey.expires_at > now + LIFETIME / 2,
+            SigningKey.credential_id == credential_id,
+            SigningKey.expires_at > now + LIFETIME / 2,
         )
-        for row in session.execute(
-            current.add_columns(models.auth.SigningKey.secret_encrypted)
-        ).all():
+        for key in session.scalars(current).all():
             with suppress(DecryptionFailed):  # The server's secret key was replaced.
-                secret = self._encryptor.decrypt(row.secret_encrypted, row.key_id).decode()
-                return _KEYS.build(row, secret=secret)
-        secret, raw_id = new_secret(_SECRET_PREFIX), new_id()
-        key = _insert_key(
-            session,
-            raw_id,
-            principal_id,
+                return key, self._decrypt(key).decode()
+        secret = new_secret(_SECRET_PREFIX)
+        key = SigningKey(
+            key_id=new_id(),
+            principal_id=principal_id,
             credential_id=credential_id,
-            audit=audit,
-            algorithm=jwk.Algorithm.HMAC_SHA256,
-            lifetime=LIFETIME,
-            secret_encrypted=self._encryptor.encrypt(
-                secret.encode(), encode_id(Prefix.KEY, raw_id)
-            ),
+            algorithm=Algorithm.HMAC_SHA256,
+            created_at=now,
+            expires_at=now + LIFETIME,
         )
-        return replace(key, secret=secret)
+        key.secret_encrypted = self._encryptor.encrypt(secret.encode(), key.public_id)
+        return _save_key(session, key, audit), secret
 
     def register(
         self,
@@ -121,10 +92,8 @@ class SigningKeys:
         stored = jwk.canonical_jwk(public_jwk)
         lock_principal(session, principal_id)
         live = _select_live(principal_id, database_now(session))
-        public = live.where(models.auth.SigningKey.public_jwk.is_not(None))
-        for own in _KEYS.all(
-            session, public.where(models.auth.SigningKey.credential_id == credential_id)
-        ):
+        public = live.where(SigningKey.public_jwk.is_not(None))
+        for own in session.scalars(public.where(SigningKey.credential_id == credential_id)):
             if own.public_jwk == stored:
                 return own
         if count_rows(session, public) >= MAX_PUBLIC_KEYS:
@@ -132,41 +101,37 @@ class SigningKeys:
                 f"The agent already has the maximum of {MAX_PUBLIC_KEYS} public signing keys. "
                 "Revoke one, or omit public_jwk to get a shared secret."
             )
-        key = _insert_key(
-            session,
-            new_id(),
-            principal_id,
+        key = SigningKey(
+            key_id=new_id(),
+            principal_id=principal_id,
             credential_id=credential_id,
-            audit=audit,
             algorithm=algorithm,
-            public_jwk=json.dumps(stored),
+            created_at=database_now(session),
+            public_jwk=stored,
         )
-        return replace(key, public_jwk=stored)
+        return _save_key(session, key, audit)
 
     def load_verifying_keys(
         self, session: Session, principal_id: bytes
     ) -> dict[str, jwk.VerifyingKey]:
         """Return an agent's live keys by id, with shared secrets decrypted."""
         started_at = session.scalar(select(DatabaseEpoch.started_at))
-        since, now = nonces_recorded_since(started_at), database_now(session)
-        rows = session.execute(
-            _select_live(principal_id, now).add_columns(models.auth.SigningKey.secret_encrypted)
-        )
-        keys = {}
-        for row in rows:
-            key_id = row.key_id
-            material: Any
+        since, keys = nonces_recorded_since(started_at), {}
+        for key in list_live_keys(session, principal_id):
+            key_id = key.public_id
             try:
-                if row.public_jwk is None:
-                    material = self._encryptor.decrypt(row.secret_encrypted, key_id)
-                else:
-                    material = jwk.parse_jwk(row.public_jwk)[1]
+                material = (
+                    jwk.parse_jwk(key.public_jwk)[1] if key.public_jwk else self._decrypt(key)
+                )
             except DecryptionFailed:
                 continue  # The secret cannot be decrypted, so the agent must create a new key.
             keys[key_id] = jwk.VerifyingKey.from_material(
-                key_id, row.algorithm, material, since=since
+                key_id, key.algorithm, material, since=since
             )
         return keys
+
+    def _decrypt(self, key: SigningKey) -> bytes:
+        return self._encryptor.decrypt(not_null(key.secret_encrypted), key.public_id)
 
 
 def nonces_recorded_since(epoch_started_at: datetime | None) -> float:
@@ -179,7 +144,7 @@ def nonces_recorded_since(epoch_started_at: datetime | None) -> float:
 
 def list_live_keys(session: Session, principal_id: bytes) -> list[SigningKey]:
     """Return an agent's live keys, oldest first."""
-    return _KEYS.all(session, _select_live(principal_id, database_now(session)))
+    return list(session.scalars(_select_live(principal_id, database_now(session))))
 
 
 def revoke_key(
@@ -187,18 +152,16 @@ def revoke_key(
 ) -> datetime:
     """Revoke a key and return when it was first revoked. Raises NotFound if it is not the agent's."""
     conditions = (
-        models.auth.SigningKey.key_id == key_id,
-        models.auth.SigningKey.principal_id == principal_id,
+        SigningKey.key_id == key_id,
+        SigningKey.principal_id == principal_id,
     )
     result = change_rows(
         session,
-        update(models.auth.SigningKey)
-        .where(*conditions, models.auth.SigningKey.revoked_at.is_(None))
+        update(SigningKey)
+        .where(*conditions, SigningKey.revoked_at.is_(None))
         .values(revoked_at=database_now(session)),
     )
-    revoked_at: datetime | None = session.scalar(
-        select(models.auth.SigningKey.revoked_at).where(*conditions)
-    )
+    revoked_at: datetime | None = session.scalar(select(SigningKey.revoked_at).where(*conditions))
     if revoked_at is None:
         raise NotFound
     if result:
@@ -207,47 +170,29 @@ def revoke_key(
     return revoked_at
 
 
-def _insert_key(
-    session: Session,
-    raw_id: bytes,
-    principal_id: bytes,
-    *,
-    credential_id: bytes,
-    audit: AuditContext,
-    algorithm: jwk.Algorithm,
-    lifetime: timedelta | None = None,
-    **material: bytes | str,
-) -> SigningKey:
-    key_id = encode_id(Prefix.KEY, raw_id)
-    now = database_now(session)
-    expires_at = None if lifetime is None else now + lifetime
-    tenant_id = find_client_tenant_id(session, principal_id)
-    record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key_id)
-    session.execute(
-        insert(models.auth.SigningKey).values(
-            key_id=raw_id,
-            principal_id=principal_id,
-            credential_id=credential_id,
-            algorithm=algorithm.value,
-            created_at=now,
-            expires_at=expires_at,
-            **material,
-        )
-    )
-    return SigningKey(key_id, algorithm, now, expires_at)
+def revoke_all_keys(session: Session, principal_id: bytes) -> None:
+    """Revoke the keys of a removed client, so that they are pruned."""
+    is_live = SigningKey.principal_id == principal_id, SigningKey.revoked_at.is_(None)
+    session.execute(update(SigningKey).where(*is_live).values(revoked_at=database_now(session)))
 
 
-def _select_live(principal_id: bytes, now: datetime) -> AnySelect:
+def _save_key(session: Session, key: SigningKey, audit: AuditContext) -> SigningKey:
+    tenant_id = find_client_tenant_id(session, key.principal_id)
+    record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key.public_id)
+    session.add(key)
+    session.flush()
+    return key
+
+
+def _select_live(principal_id: bytes, now: datetime) -> Select[SigningKey]:
     return (
-        _KEYS.select()
-        .join(Credential, Credential.credential_id == models.auth.SigningKey.credential_id)
+        select(SigningKey)
+        .join(Credential, Credential.credential_id == SigningKey.credential_id)
         .where(
-            models.auth.SigningKey.principal_id == principal_id,
-            models.auth.SigningKey.revoked_at.is_(None),
-            or_(
-                models.auth.SigningKey.expires_at.is_(None), models.auth.SigningKey.expires_at > now
-            ),
+            SigningKey.principal_id == principal_id,
+            SigningKey.revoked_at.is_(None),
+            or_(SigningKey.expires_at.is_(None), SigningKey.expires_at > now),
             Credential.revoked_at.is_(None),
         )
-        .order_by(models.auth.SigningKey.created_at, models.auth.SigningKey.key_id)
+        .order_by(SigningKey.created_at, SigningKey.key_id)
     )

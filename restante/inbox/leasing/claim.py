@@ -30,7 +30,7 @@ from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.models.inbox import EventContent
 from restante.notifications.notify import notify
-from restante.permissions.principal import AnsweredByPeople, Principal, Project
+from restante.permissions.principal import AnsweredByPeople, CachedProject, Principal
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.rendering import as_range
@@ -56,7 +56,7 @@ class ClaimOptions:
         count_cap: The number up to which the remaining claimable events are counted.
     """
 
-    projects: tuple[Project, ...]
+    projects: tuple[CachedProject, ...]
     limit: int = 10
     prefetch: int = 0
     probe: bool = False

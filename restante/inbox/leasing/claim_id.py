@@ -28,7 +28,7 @@ from restante.inbox.page_size import fit_page, stored_size
 from restante.lifecycle import LockedEvent, State
 from restante.models.inbox import ClaimRecord, EventContent, InboxEvent, LeaseEntry
 from restante.models.types import AnySelect
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.clock import database_now
@@ -122,7 +122,7 @@ def delete_claim_id(session: Session, key: ClaimKey) -> None:
 def load_live_events(
     session: Session,
     recipient_id: bytes,
-    projects: Sequence[Project],
+    projects: Sequence[CachedProject],
     now: datetime,
     *,
     claim_ref: bytes,
@@ -174,7 +174,9 @@ def list_live_claims(
     return pagination.Page(_load(session, live.where(number.in_(numbers)), now), next_token)
 
 
-def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> AnySelect:
+def _select_live(
+    recipient_id: bytes, projects: Sequence[CachedProject], now: datetime
+) -> AnySelect:
     return (
         indexes.select_events(
             LeaseEntry.__table__,

@@ -21,7 +21,7 @@ from restante.inbox.rows import IS_LISTED, select_by_pk
 from restante.lifecycle import LockedEvent, State
 from restante.models.inbox import InboxEvent, QueueEntry
 from restante.models.types import AnySelect
-from restante.permissions.principal import Project
+from restante.permissions.principal import CachedProject
 from restante.storage.statements import CompiledStatement
 
 SPARE_CANDIDATES = 16
@@ -44,7 +44,7 @@ class ClaimQuery(NamedTuple):
     """An inbox, the projects to claim from and the maximum number of events."""
 
     recipient_id: bytes
-    projects: Sequence[Project]
+    projects: Sequence[CachedProject]
     limit: int
 
 
@@ -74,7 +74,7 @@ def lock_next(
 
 
 def _lock_across_projects(
-    session: Session, recipient_id: bytes, projects: Sequence[Project], limit: int
+    session: Session, recipient_id: bytes, projects: Sequence[CachedProject], limit: int
 ) -> list[LockedEvent]:
     queue = _merged_queue(session, recipient_id, projects, limit + SPARE_CANDIDATES)
     locked: list[LockedEvent] = []
@@ -118,7 +118,7 @@ def _in_claim_order(query: AnySelect) -> AnySelect:
 
 
 def _merged_queue(
-    session: Session, recipient_id: bytes, projects: Sequence[Project], expected: int
+    session: Session, recipient_id: bytes, projects: Sequence[CachedProject], expected: int
 ) -> Iterator[ClaimCandidateRow]:
     """Iterate over (rank, sequence_number) of all claimable events in claim order, without locks.
 

@@ -20,7 +20,7 @@ from restante.inbox.stats import iter_ranks
 from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import TRANSITIONS, Trigger
 from restante.models.inbox import InboxEvent, QueueEntry
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 
 MAX_EVENTS = 1_000
@@ -66,7 +66,7 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
 
 
 def _find_candidates(
-    session: Session, recipient_id: bytes, projects: Sequence[Project], through: int
+    session: Session, recipient_id: bytes, projects: Sequence[CachedProject], through: int
 ) -> list[Any]:
     """Find the events to complete in sequence order, without locks. Reads one index range per rank."""
     found: list[Any] = []

@@ -11,12 +11,12 @@ from collections.abc import Mapping
 
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import Client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id
 from restante.inbox import locks, transitions
 from restante.lifecycle import Trigger, check_fence
+from restante.models.accounts import Client
 from restante.permissions.roles import Permission
 
 MAX_LEASES = 200

@@ -6,7 +6,6 @@ in a project in which the producer may publish.
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -16,14 +15,14 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus
+from restante.accounts.clients import NAME_INDEX_HINT
 from restante.accounts.projects import map_receiving_scopes
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.ids import Prefix, encode_id
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.presence import get_presences
-from restante.models.accounts import Client, GrantedScope
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import Client, ClientStatus, GrantedScope, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
 from restante.storage.pagination import Page
@@ -125,7 +124,7 @@ def _build_entry(row: Any, projects: list[str]) -> DirectoryEntry:
         "agent_id": encode_id(Prefix.AGENT, row.principal_id),
         "name": row.name,
         "description": row.description,
-        "capabilities": json.loads(row.capabilities or "[]"),
+        "capabilities": list(row.capabilities),
         "projects": projects,
     }
 

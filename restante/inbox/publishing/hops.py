@@ -20,8 +20,9 @@ from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, find_conversations
 from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
 from restante.inbox.rows import join_content, select_by_event_id
+from restante.models.accounts import PrincipalKind
 from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent, ScheduledEvent
-from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.storage.statements import CompiledStatement
 
 LOOP_REASON = "loop"
@@ -110,7 +111,9 @@ def find_parents(
     )
 
 
-def check_hops(hops: int, project: Project, loop_message: str | None = None) -> Failure | None:
+def check_hops(
+    hops: int, project: CachedProject, loop_message: str | None = None
+) -> Failure | None:
     """Return the failure to quarantine an event with, or None if it is not part of a loop."""
     if loop_message:
         return Failure(LOOP_REASON, loop_message, FailureOutcome.NONE)

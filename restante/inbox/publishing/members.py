@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
@@ -18,8 +18,9 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.library import message
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish, write_events
+from restante.models.accounts import PrincipalKind
 from restante.models.inbox import EventCopy
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 

@@ -24,7 +24,8 @@ from restante.inbox.publishing.publication import (
 )
 from restante.inbox.publishing.recipients import Recipients, authorize_project
 from restante.lifecycle import State
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 
 
 class CorrelationRow(NamedTuple):

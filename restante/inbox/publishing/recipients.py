@@ -22,7 +22,7 @@ from restante.errors import RecipientRefused, RestanteError, TurnConflict, Valid
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.publication import Publication
 from restante.models.accounts import Client, GrantedScope, Tenant
-from restante.permissions.principal import Principal, Project
+from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.statements import CompiledStatement
@@ -169,7 +169,7 @@ def report_addresses_as_given(agent_ids: Mapping[str, bytes]) -> Iterator[None]:
         raise
 
 
-def authorize_project(producer: Principal, publication: Publication, pointer: str) -> Project:
+def authorize_project(producer: Principal, publication: Publication, pointer: str) -> CachedProject:
     """Return a publication's project, after checking that the producer may publish in it.
 
     Raises:

@@ -9,9 +9,8 @@ from datetime import datetime, timedelta
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.clients import Client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.models.accounts import Client
 from restante.models.inbox import Inbox
 from restante.permissions.roles import Permission
 from restante.reporting.stats.counters import ActivityCounts
@@ -158,5 +157,5 @@ def _find_start(session: Session, admin: AdminCaller, scope: HistoryScope) -> da
         .limit(1)
         .scalar_subquery()
     )
-    query = select(models.accounts.Client.created_at).filter_by(principal_id=lowest)
+    query = select(Client.created_at).filter_by(principal_id=lowest)
     return session.execute(query).scalar_one_or_none()

@@ -11,7 +11,7 @@ from google.protobuf.json_format import ParseDict
 from sqlalchemy import update
 
 from restante.models.accounts import Tenant
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.a2a import HEADERS, A2AClient, build_message, build_request

@@ -6,7 +6,7 @@ from sqlalchemy import Table, func, select, update
 
 from restante.models.auth import Login, SigningKey
 from restante.models.callbacks import Callback, CallbackSecret
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.administration import step
 from tests.blueprints.support.browser_logins import McpClient, register

@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 
-from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.auth.server_keys import ServerKeys
 from restante.callbacks.relay import Relay
 from restante.callbacks.scheduler import Capacity
 from restante.callbacks.secrets import CallbackSecrets
+from restante.models.auth import KeyPurpose
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered

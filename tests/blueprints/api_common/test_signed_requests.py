@@ -165,7 +165,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
     world: World, alice: Caller, signer: Signer
 ) -> None:
     agent_id = bytes.fromhex(alice.id.removeprefix("agt_"))
-    second = world.state.database.run(lambda s: add_client_secret(s, agent_id))
+    second = world.state.database.run(lambda s: add_client_secret(s, agent_id)[1])
     other = world.narrowed(replace(alice, secret=second), verbs("main"))
     newer = create_signer(other)
     assert signed(other, signer, "GET", "A/inbox/stats").status_code == 200

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import World
 

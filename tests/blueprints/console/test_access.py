@@ -9,9 +9,10 @@ from flask import request
 
 from blueprints.api_common.auth import get_access
 from blueprints.api_common.problems import problem_response
-from restante.accounts.members import deactivate_member
-from restante.auth.login.links import LinkPurpose, create_link
-from restante.permissions.roles import PermissionDenied, Role, role_allows
+from restante.members.accounts import deactivate_member
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
+from restante.permissions.roles import PermissionDenied, role_allows
 from tests.blueprints.console.support.browser import (
     SESSION,
     Browser,

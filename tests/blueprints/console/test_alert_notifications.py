@@ -7,13 +7,13 @@ from uuid import uuid4
 
 import pytest
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import Prefix, decode_id
 from restante.member_notifications.items import list_alert_items
+from restante.models.members import Role
 from restante.models.types import not_null
 from restante.notifications.presence import write_presence
-from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.publishing import make_schedule

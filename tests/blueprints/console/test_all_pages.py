@@ -11,7 +11,7 @@ from flask import before_render_template, template_rendered
 from sqlalchemy import event
 
 from blueprints.console.inboxes.agent import EVENTS_PER_PAGE
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting.stats.series import RANGES
 from tests.blueprints.console.support.browser import Browser, audit_entries, make_member, signed_in
 from tests.blueprints.console.support.html import Element

@@ -9,7 +9,8 @@ import pytest
 from werkzeug.routing import Rule
 
 from blueprints.api_common.auth import Access, get_access
-from restante.permissions.roles import Role, role_allows
+from restante.models.members import Role
+from restante.permissions.roles import role_allows
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.side_effects import ChangeWatcher

@@ -10,9 +10,10 @@ from sqlalchemy import select
 from werkzeug.routing import Rule
 
 from blueprints.api_common.auth import get_access
-from restante.auth.login.links import LinkPurpose, create_link
+from restante.members.links import create_link
 from restante.models import metadata
-from restante.permissions.roles import Role, role_allows
+from restante.models.members import LinkPurpose, Role
+from restante.permissions.roles import role_allows
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

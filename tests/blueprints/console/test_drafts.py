@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restante.auth.login.drafts import DRAFT_LIFETIME, MAX_DRAFTS, Draft, read_draft, save_draft
-from restante.auth.login.sessions import resume_session
+from restante.members.drafts import DRAFT_LIFETIME, MAX_DRAFTS, Draft, read_draft, save_draft
+from restante.members.sessions import resume_session
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import read_totals
 from tests.blueprints.console.support.browser import Browser, signed_in

@@ -8,15 +8,14 @@ import pytest
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.accounts.revocation import mark_revoked
-from restante.auth.audiences import Audience
+from restante.accounts.credentials import mark_revoked
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.accounts import Client
-from restante.models.auth import Credential, Login
+from restante.models.auth import Audience, Credential, Login
+from restante.models.members import Role
 from restante.models.types import not_null
 from restante.operations.restore import end_logins
-from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.test_outages import list_alerts

@@ -12,7 +12,7 @@ from sqlalchemy.exc import OperationalError
 
 from app import create_app
 from restante.errors import Overloaded
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY

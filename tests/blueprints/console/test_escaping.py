@@ -8,9 +8,9 @@ import pytest
 
 from blueprints.console.common.filters import untrusted
 from restante.accounts.agents import create_agent
-from restante.accounts.members import create_member, get_member_by_email
 from restante.accounts.tenants import create_tenant
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member, get_member_by_email
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,

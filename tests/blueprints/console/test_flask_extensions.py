@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from blueprints import console
 from blueprints.console.login import account
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.storage.transaction import RetryTransaction, retry_count
 from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in
@@ -69,10 +69,24 @@ def test_user_is_loaded_in_the_transaction_and_again_on_retry(
         loads.append((user.member.email, retry_count(db.session())))
 
     monkeypatch.setattr(account, "list_sessions", fail_once)
-    with flask_login.user_loaded_from_request.connected_to(record, world.app):
+    with flask_login.user_logged_in.connected_to(record, world.app):
         assert browser.get("/account").status_code == 200
     assert loads == [("ada@example.com", 0), ("ada@example.com", 1)]
     assert "ada@example.com" in browser.page.text
+
+
+def test_session_that_ends_before_a_retry_is_rejected(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    browser = signed_in(world)
+
+    def end_session_and_retry(*_args: object) -> None:
+        monkeypatch.setattr("blueprints.console.common.user.resume_session", lambda *_a, **_k: None)
+        raise RetryTransaction
+
+    monkeypatch.setattr(account, "list_sessions", end_session_and_retry)
+    response = browser.client.get("/account", base_url=world.state.settings.public_url)
+    assert response.status_code == 303
 
 
 def test_unknown_session_is_rejected_by_flask_login(world: World) -> None:
@@ -92,9 +106,11 @@ def test_flask_session_and_remember_cookies_are_not_used(world: World) -> None:
     assert world.app.secret_key is None
 
 
-def test_console_adds_no_hook_to_api_requests(world: World) -> None:
+def test_only_flask_login_adds_a_hook_to_api_requests(world: World) -> None:
     hooks = [*world.app.before_request_funcs[None], *world.app.after_request_funcs[None]]
-    assert not [h for h in hooks if h.__module__.startswith(("flask_", "blueprints.console"))]
+    modules = [h.__module__ for h in hooks]
+    added = [name for name in modules if name.startswith(("flask_", "blueprints.console"))]
+    assert added == ["flask_login.login_manager"]
 
 
 def test_error_page_has_no_current_user(world: World) -> None:

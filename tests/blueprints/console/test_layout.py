@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
 from tests.blueprints.console.test_headers import parse_csp

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import World
 

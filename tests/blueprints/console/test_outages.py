@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 
 from restante.inbox.outages import MAX_REPORT_GAP
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting import alerts
 from tests.blueprints.admin.test_erasure import erase
 from tests.blueprints.console.support.browser import Browser, signed_in

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import update
 
 from restante.models.accounts import Client
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
 from restante.storage.clock import database_now
 from tests.blueprints.admin.test_quarantine import quarantine_events

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting.alerts import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.test_overview import alert_titles, figures

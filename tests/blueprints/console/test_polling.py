@@ -9,7 +9,7 @@ import pytest
 
 from restante.context import SessionTimeouts
 from restante.ids import Prefix, encode_id
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.support.world import Caller, World

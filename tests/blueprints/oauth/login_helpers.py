@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import func, select
 
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.members import Member, MemberStatus
 from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import (
@@ -21,7 +20,7 @@ from restante.auth.oauth.device_flow import (
 from restante.auth.oauth.refresh_tokens import LoginGrant, RefreshTokens, rotate_refresh_token
 from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditEntry
-from restante.permissions.roles import Role
+from restante.models.members import Member, MemberStatus, Role
 
 if TYPE_CHECKING:
     from tests.blueprints.oauth.conftest import Server, Tenant

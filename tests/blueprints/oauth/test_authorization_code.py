@@ -11,14 +11,13 @@ import pytest
 from sqlalchemy import select, update
 from werkzeug.test import TestResponse
 
-from restante.accounts.approved_logins import revoke_approved_logins
 from restante.audit.entries import IN_PROCESS
+from restante.auth.approved_logins import revoke_approved_logins
 from restante.auth.oauth.login_clients import delete_registered_client
 from restante.models.accounts import Client
 from restante.models.auth import AuthorizationCode
-from restante.models.members import Member
+from restante.models.members import Member, Role
 from restante.operations.restore import end_logins
-from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register

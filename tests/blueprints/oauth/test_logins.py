@@ -13,9 +13,8 @@ from restante.auth.oauth.device_approval import find_device_request
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, start_device_login
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, AgentDisabled, LoginGrant
 from restante.errors import RateLimited
-from restante.models.accounts import Client, GrantedScope
+from restante.models.accounts import Client, GrantedScope, PrincipalKind
 from restante.models.auth import RefreshToken, RevokedToken
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.login_helpers import Login, make_approver

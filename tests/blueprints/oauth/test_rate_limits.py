@@ -13,12 +13,12 @@ from sqlalchemy import event
 
 from app import create_app
 from restante.accounts import enrollment
-from restante.auth.login.links import LinkPurpose, create_link
 from restante.auth.oauth import assertions
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.auth.oauth.device_approval import MAX_WRONG_CODES
 from restante.auth.rate_limits import MAX_FAILURES
-from restante.permissions.roles import Role
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
 from tests.blueprints.console.support.browser import Browser, device, make_member, signed_in

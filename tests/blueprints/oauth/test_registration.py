@@ -16,7 +16,7 @@ from werkzeug.test import TestResponse
 from restante.auth.oauth import login_clients
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.models.auth import OAuthClient
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.login.test_consent import DOCUMENT, DOCUMENT_URL
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.test_headers import parse_csp

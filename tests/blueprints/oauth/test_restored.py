@@ -6,24 +6,22 @@ from typing import Any
 
 from sqlalchemy import func, insert, select
 
-from restante.accounts.members import Member, create_member
 from restante.audit.entries import IN_PROCESS
-from restante.auth.login.links import (
-    LinkPurpose,
+from restante.auth.oauth.device_flow import DevicePollError
+from restante.auth.oauth.refresh_tokens import LoginGrant
+from restante.ids import new_id
+from restante.members.accounts import create_member
+from restante.members.links import (
     LinkRejected,
     LinkRejectionReason,
     consume_link,
     create_link,
     sign_in_by_link,
 )
-from restante.auth.login.sessions import resume_session
-from restante.auth.oauth.device_flow import DevicePollError
-from restante.auth.oauth.refresh_tokens import LoginGrant
-from restante.ids import new_id
-from restante.models.members import OidcTransaction
+from restante.members.sessions import resume_session
+from restante.models.members import LinkPurpose, Member, OidcTransaction, Role
 from restante.models.notifications import SubscribeTicket
 from restante.operations.restore import EndedLogins, end_logins
-from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.login_helpers import Login
 

@@ -37,7 +37,9 @@ def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Serv
     server.database.run(lambda s: s.execute(grant))
     newer = server.token(bob, scope="agent:p1:publish")
     assert server.call(newer).json["scopes"] == ["agent:p1:publish"]
-    other = replace(bob, client_secret=server.database.run(lambda s: add_client_secret(s, bob.id)))
+    other = replace(
+        bob, client_secret=server.database.run(lambda s: add_client_secret(s, bob.id)[1])
+    )
     assert server.call(server.token(other)).status_code == 200
     assert server.call(token).status_code == 200
 

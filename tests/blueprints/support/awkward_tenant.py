@@ -15,7 +15,8 @@ from werkzeug.test import TestResponse
 from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project
 from restante.ids import Prefix, encode_id
-from restante.permissions.roles import Role, role_allows
+from restante.models.members import Role
+from restante.permissions.roles import role_allows
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources

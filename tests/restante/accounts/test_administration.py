@@ -8,23 +8,18 @@ from typing import Any
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import ClientStatus, set_status
-from restante.accounts.members import AdminCaller
-from restante.accounts.projects import (
-    OnQuarantine,
-    add_project,
-    change_project,
-    list_projects,
-    load_projects,
-)
+from restante.accounts.admin import AdminCaller
+from restante.accounts.projects import add_project, change_project, list_projects, load_projects
 from restante.accounts.services import add_service, create_service
 from restante.accounts.tenants import change_settings, create_tenant, read_settings
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
 from restante.errors import RestanteError
 from restante.ids import Prefix, encode_id
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import PermissionDenied, Role, SudoRequired
+from restante.models.accounts import ClientStatus, OnQuarantine, PrincipalKind
+from restante.models.members import Role
+from restante.operations.offboarding import set_status
+from restante.permissions.roles import PermissionDenied, SudoRequired
 from tests.support.databases import TestDatabase
 
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")

@@ -14,7 +14,7 @@ from restante.accounts.enrollment import authenticate_client
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
-from restante.accounts.tenants import create_tenant, find_tenant
+from restante.accounts.tenants import create_tenant, get_tenant
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.models.accounts import Client, GrantedScope
@@ -50,11 +50,11 @@ def refusal(database: TestDatabase, work: Callable[[Session], Any]) -> dict[str,
 
 def test_a_tenant_is_found_by_id_and_by_name(database: TestDatabase, tenant_id: bytes) -> None:
     for text in ("acme", encode_id(Prefix.TENANT, tenant_id)):
-        found = database.run(lambda s, text=text: find_tenant(s, text))
+        found = database.run(lambda s, text=text: get_tenant(s, text))
         assert (found.id, found.name, found.require_signatures) == (tenant_id, "acme", True)
     for text in ("Acme", "acme ", "", "ten_" + "0" * 32, "acm_"):
         with pytest.raises(NotFound):
-            database.run(lambda s, text=text: find_tenant(s, text))
+            database.run(lambda s, text=text: get_tenant(s, text))
 
 
 def test_duplicate_names_are_rejected(database: TestDatabase, tenant_id: bytes) -> None:

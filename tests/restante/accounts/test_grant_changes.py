@@ -7,17 +7,18 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.grants import (
     change_grants,
     get_grants,
     list_agent_grants,
 )
-from restante.accounts.members import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.models.audit import AuditEntry
-from restante.permissions.roles import PermissionDenied, Role, SudoRequired
+from restante.models.members import Role
+from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.permissions.scopes import ScopeAction, parse_scopes
 from testkit.factories import AgentInbox, Tenant, make_tenant
 

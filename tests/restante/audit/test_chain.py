@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy import event, select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import create_agent
-from restante.accounts.members import AdminCaller
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant

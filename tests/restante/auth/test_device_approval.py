@@ -7,12 +7,9 @@ from datetime import timedelta
 import pytest
 
 from restante.accounts.agents import create_agent
-from restante.accounts.members import Member, create_member
 from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
-from restante.auth.login.links import LinkPurpose, create_link, sign_in_by_link
-from restante.auth.login.sessions import resume_session, revoke_all_sessions
 from restante.auth.oauth.device_approval import (
     Decision,
     UserCodes,
@@ -31,7 +28,10 @@ from restante.auth.oauth.device_flow import (
 from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.errors import NotFound, RateLimited
 from restante.ids import Prefix, encode_id, new_id
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.members.links import create_link, sign_in_by_link
+from restante.members.sessions import resume_session, revoke_all_sessions
+from restante.models.members import LinkPurpose, Member, Role
 from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase

@@ -13,7 +13,6 @@ from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.auth.server_keys import (
     PUBLICATION_DELAY,
     VERIFY_GRACE,
-    KeyPurpose,
     RotationResult,
     ServerKeys,
     TokenKeys,
@@ -26,7 +25,7 @@ from restante.context import KeySchedule
 from restante.crypto import DecryptionFailed
 from restante.errors import NotFound
 from restante.models.audit import AuditEntry
-from restante.models.auth import ServerKey
+from restante.models.auth import KeyPurpose, ServerKey
 from restante.operations import epochs
 from restante.storage.clock import database_now
 from restante_server.jobs.base import JobGroup

@@ -13,9 +13,9 @@ from restante.auth.access_tokens import verify
 from restante.auth.server_keys import TokenKeys
 from restante.crypto import DecryptionFailed
 from restante.ids import new_id
+from restante.models.accounts import PrincipalKind
 from restante.models.auth import ServerKey
 from restante.operations import epochs
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from tests.support.databases import TestDatabase

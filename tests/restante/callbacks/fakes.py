@@ -10,9 +10,9 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from restante import models
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.auth.server_keys import ServerKeys
 from restante.callbacks.approval import apply_decision
 from restante.callbacks.callbacks import Callback, CallbackMode, CallbackTransition, lock_callback
 from restante.callbacks.challenger import Challenger
@@ -22,8 +22,9 @@ from restante.callbacks.scheduler import Capacity, DeliveryPermissions
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.policy import Policy
+from restante.models.auth import KeyPurpose
 from restante.models.callbacks import CallbackAttempt
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox

@@ -26,7 +26,8 @@ from restante.coordination.memory_changes import (
 )
 from restante.coordination.state import AgentStatePage, read_state
 from restante.coordination.turn import Turn, TurnResult, acquire_permit
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from testkit.factories import AgentInbox, Tenant
 

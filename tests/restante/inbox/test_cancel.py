@@ -9,8 +9,8 @@ from restante.errors import EventFinal, InsufficientScope, NotFound
 from restante.ids import new_id
 from restante.inbox.cancel import withdraw
 from restante.lifecycle import State
+from restante.models.accounts import PrincipalKind
 from restante.models.inbox import EventFailure
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select, update
 
-from restante.accounts.clients import find_client
+from restante.accounts.clients import get_client
 from restante.coordination.assignments import AssignmentRequest, assign
 from restante.erasure.events import erase_event
 from restante.errors import RestanteError
@@ -23,10 +23,10 @@ from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.member_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import FINAL_STATUSES, MAX_ASKS, STATUS_BY_STATE, State, Status, Trigger
+from restante.models.accounts import PrincipalKind
 from restante.models.coordination import Assignment
 from restante.models.inbox import EventFailure, InboxEvent
 from restante.models.notifications import Notification
-from restante.permissions.principal import PrincipalKind
 from restante.storage.clock import database_now
 from testkit.entries import find_wrong_entries
 from testkit.factories import AgentInbox, Event, Tenant, pass_time
@@ -224,7 +224,7 @@ def cause_trigger(event: PlainEvent, target: Status) -> None:
         inbox.run_due()
 
     def revoke(session: Any) -> None:
-        agent = find_client(session, admin.tenant_id, PrincipalKind.AGENT, inbox.agent.public_id)
+        agent = get_client(session, admin.tenant_id, PrincipalKind.AGENT, inbox.agent.public_id)
         release_leases(session, admin, agent, {event.id: 1})
 
     def retain() -> None:

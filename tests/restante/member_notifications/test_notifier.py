@@ -11,23 +11,22 @@ from unittest.mock import Mock
 
 import pytest
 
-from restante.accounts.members import Member, create_member, deactivate_member
 from restante.accounts.suspension import save_status
 from restante.egress.policy import Policy
 from restante.member_notifications import items, notifier
-from restante.member_notifications.channels import Channel, find_channel, save_channel
+from restante.member_notifications.channels import find_channel, save_channel
 from restante.member_notifications.history import FORGET_SECONDS, MAX_WAITS
 from restante.member_notifications.messages import build_message
 from restante.member_notifications.notifier import Attempt, MemberNotifier
-from restante.models.members import MemberChannel
+from restante.members.accounts import create_member, deactivate_member
+from restante.models.accounts import TenantStatus
+from restante.models.members import Member, MemberChannel, Role
 from restante.models.types import not_null
 from restante.operations.clock_repair import reset_column
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
-from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from restante.reporting.attention import ALERT_KINDS
 from restante.storage.clock import database_now
-from restante.storage.tenant_status import TenantStatus
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from testkit.factories import make_tenant, pass_time
 from testkit.serving import SECRET_KEY
@@ -67,7 +66,7 @@ class Team:
         self.database.run(lambda s: save(s, member, message_format=message_format, url=url))
 
     @property
-    def channel(self) -> Channel:
+    def channel(self) -> MemberChannel:
         return not_null(self.database.run(lambda s: find_channel(s, self.member.id)))
 
     def ask(self, count: int = 1) -> None:

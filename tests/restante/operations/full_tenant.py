@@ -12,11 +12,10 @@ from sqlalchemy import Column, Table, insert, select, update
 from restante.accounts.suspension import set_suspended
 from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, NewAuditEntry
-from restante.auth.audiences import Audience
 from restante.ids import Prefix, encode_id
 from restante.models import metadata
 from restante.models.accounts import Tenant
-from restante.models.auth import Credential, Login
+from restante.models.auth import Audience, Credential, Login
 from restante.models.notifications import Node, OpenStream
 from restante.models.policies import POLICIES, Owner
 from restante.storage.clock import database_now

@@ -9,19 +9,19 @@ import pytest
 from sqlalchemy import delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.auth.login import oidc_state
-from restante.auth.login.oidc_state import (
+from restante.auth.server_keys import ServerKeys, TokenKeys
+from restante.auth.signatures.signing_keys import SigningKeys
+from restante.crypto import DecryptionFailed, Encryptor
+from restante.ids import new_id
+from restante.members import oidc_state
+from restante.members.oidc_state import (
     LoginSecrets,
     LoginState,
     consume_login_state,
     create_login_state,
 )
-from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
-from restante.auth.signatures.signing_keys import SigningKeys
-from restante.crypto import DecryptionFailed, Encryptor
-from restante.ids import new_id
 from restante.models import metadata
-from restante.models.auth import Credential, ServerKey, SigningKey
+from restante.models.auth import Credential, KeyPurpose, ServerKey, SigningKey
 from restante.models.members import OidcTransaction
 from restante.operations import epochs, reencrypt
 from restante.operations.reencrypt import (
@@ -55,7 +55,7 @@ def create_encrypted_key(inbox: AgentInbox, secret_key: str) -> str:
         row = {"credential_id": credential_id, "principal_id": inbox.id, "kind": "client_secret"}
         session.execute(insert(Credential), row | {"created_at": database_now(session)})
         keys = SigningKeys([secret_key])
-        return keys.mint(session, inbox.id, credential_id=credential_id).key_id
+        return keys.mint(session, inbox.id, credential_id=credential_id)[0].public_id
 
     return inbox.run(work)
 

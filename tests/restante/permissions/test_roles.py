@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.members import AdminCaller, Member, MemberStatus
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import InsufficientScope
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.models.members import Member, Role
+from restante.permissions.principal import Principal
 from restante.permissions.roles import (
     RULES,
     Permission,
     PermissionDenied,
-    Role,
     SudoRequired,
     role_allows,
     scopes_for_permission,
@@ -29,7 +30,7 @@ def service(*scopes: Scope) -> AdminCaller:
 
 
 def operator(role: Role, *, sudo: bool = True, tenant: bytes | None = TENANT) -> AdminCaller:
-    caller = Member(bytes(16), tenant, None, "o@example.com", role, MemberStatus.ACTIVE)
+    caller = Member(member_id=bytes(16), tenant_id=tenant, role=role)
     return AdminCaller.from_member(caller, IN_PROCESS, sudo=sudo)
 
 

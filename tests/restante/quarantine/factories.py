@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkAction, BulkRequest

@@ -12,7 +12,8 @@ from restante.bulk.jobs import BulkAction
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
 from restante.models.inbox import Inbox
-from restante.permissions.roles import PermissionDenied, Role
+from restante.models.members import Role
+from restante.permissions.roles import PermissionDenied
 from restante.quarantine.redrive import DEDUP_HORIZON
 from testkit.factories import AgentInbox
 from tests.restante.quarantine.factories import (

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 
-from restante.accounts.clients import Client, find_client
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
+from restante.accounts.clients import get_client
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.callbacks.callbacks import (
     CallbackTransition,
@@ -19,9 +19,9 @@ from restante.callbacks.callbacks import (
 from restante.coordination.memory_listing import MemoryKeyInfo, list_memory, read_value
 from restante.errors import NotFound, PageTokenInvalid
 from restante.ids import Prefix, encode_id, new_id
+from restante.models.accounts import Client, PrincipalKind
+from restante.models.members import Role
 from restante.models.notifications import Node, OpenStream
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
 from restante.storage.clock import database_now
@@ -38,7 +38,7 @@ def operator(tenant: Tenant) -> AdminCaller:
 
 def machine(inbox: AgentInbox) -> Client:
     public_id = encode_id(Prefix.AGENT, inbox.id)
-    return inbox.run(lambda s: find_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
+    return inbox.run(lambda s: get_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
 
 
 def remembered(inbox: AgentInbox, **said: Any) -> list[MemoryKeyInfo]:

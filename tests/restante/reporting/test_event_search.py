@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.erasure.events import erase
 from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import Status
 from restante.models.inbox import ArchivedEvent
+from restante.models.members import Role
 from restante.operations.restore import restore_inboxes
-from restante.permissions.roles import Role
 from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.search_terms import find_event_values

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk.jobs import list_jobs
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status
-from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Role
+from restante.models.accounts import PrincipalKind
+from restante.models.members import Role
 from restante.quarantine.listing import count_quarantined
 from restante.reporting import inboxes
 from restante.reporting.alerts import LONG_WAIT, load_alerts

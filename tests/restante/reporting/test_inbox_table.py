@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import insert, select
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.errors import PageTokenInvalid
 from restante.models.inbox import Presence
 from restante.models.stats import InboxHistory

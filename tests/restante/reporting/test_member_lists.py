@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from restante.accounts.members import AdminCaller, create_member, get_member_by_email
+from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import list_tenants
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination import assignment_listing
 from restante.coordination.assignments import AssignmentRequest, AssignmentState, assign
 from restante.lifecycle import Status
+from restante.members.accounts import create_member, get_member_by_email
+from restante.models.members import Role
 from restante.operations.status import database_report, load_system_status
-from restante.permissions.roles import Role
 from restante.quarantine import causes, listing
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter

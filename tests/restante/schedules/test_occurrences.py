@@ -9,7 +9,7 @@ import orjson
 import pytest
 from sqlalchemy import delete, select, update
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.library import message
@@ -17,8 +17,9 @@ from restante.instrumentation import EngineMetric, Measurement
 from restante.models.accounts import GrantedScope
 from restante.models.audit import AuditEntry
 from restante.models.inbox import InboxEvent
+from restante.models.members import Role
 from restante.models.schedules import Schedule
-from restante.permissions.roles import PermissionDenied, Role
+from restante.permissions.roles import PermissionDenied
 from restante.schedules import manage, occurrences
 from restante.schedules.cron import Recurrence
 from restante_server.jobs import occurrences as job

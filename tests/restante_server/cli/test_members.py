@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from restante.accounts.members import Member
-from restante.auth.login.links import consume_link
+from restante.members.links import consume_link
+from restante.models.members import Member
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from testkit.serving import RestanteCommand

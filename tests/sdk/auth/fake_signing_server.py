@@ -12,9 +12,10 @@ import httpx2
 
 from blueprints.api_common.problems import get_problem_type
 from restante.auth.signatures.base import RawRequest
-from restante.auth.signatures.jwk import Algorithm, VerifyingKey
+from restante.auth.signatures.jwk import VerifyingKey
 from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
+from restante.models.auth import Algorithm
 from tests.support.nonces import use_nonce
 
 AGENT = "agt_" + "1" * 32

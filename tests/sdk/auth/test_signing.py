@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
 from restante.auth.signatures.base import read_signature, signature_base
-from restante.auth.signatures.jwk import Algorithm, VerifyingKey
+from restante.auth.signatures.jwk import VerifyingKey
+from restante.models.auth import Algorithm
 from restante_agent import AsyncClient, Client, SigningKey, Unauthenticated
 from restante_agent.auth.signing import signature_headers
 from restante_agent.messages import Signer

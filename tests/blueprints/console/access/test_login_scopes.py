@@ -9,13 +9,13 @@ from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
-from restante.auth.access import find_claimable_projects
+from restante.auth.access import load_claimable_projects
 from restante.auth.authenticator import reauthorize_streams
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.auth.tickets import find_ticket, issue_ticket
 from restante.ids import Prefix, parse_id
 from restante.models.auth import Credential
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import signed_in
@@ -123,7 +123,7 @@ def test_claimable_projects_need_a_grant_and_a_live_credential(setup: ScopeSetup
     run = setup.world.state.database.run
 
     def find(session: Session) -> set[str]:
-        ids = find_claimable_projects(session, tenant_id, [agent_id])[agent_id]
+        ids = load_claimable_projects(session, tenant_id, [agent_id])[agent_id]
         return {slug for slug, each in load_projects(session, tenant_id).items() if each.id in ids}
 
     assert run(find) == {"main"}

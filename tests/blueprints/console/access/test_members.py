@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.members import Member
-from restante.permissions.roles import Role
+from restante.models.members import Member, Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from restante.accounts.admin import AdminCaller
 from restante.accounts.grants import replace_grants
-from restante.accounts.members import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import (
     actions,
     add_colleague,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.members import PREVIEW, ScopeSetup

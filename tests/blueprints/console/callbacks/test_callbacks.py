@@ -11,7 +11,7 @@ from sqlalchemy import insert, select, update
 from restante.egress.errors import FailureCause
 from restante.ids import new_id
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackSecret
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import (
     Browser,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante.ids import Prefix, decode_id
+from restante.models.members import Role
 from restante.notifications.presence import write_presence
-from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,

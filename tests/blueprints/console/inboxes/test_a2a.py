@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.support.administration import administrator, change

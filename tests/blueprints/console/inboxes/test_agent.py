@@ -11,8 +11,8 @@ from sqlalchemy import insert
 from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditOutcome, NewAuditEntry
 from restante.ids import Prefix, decode_id, new_id
+from restante.models.members import Role
 from restante.models.notifications import Node, OpenStream
-from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from testkit.waiting import wait_until
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import read_totals

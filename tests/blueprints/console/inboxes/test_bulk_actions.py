@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, verbs

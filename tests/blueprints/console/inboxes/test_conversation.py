@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from blueprints.console.inboxes import conversations
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.console.support.html import Element

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_erasure import MARKER, fill_every_column
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import actions, add_colleague, signed_in

@@ -9,7 +9,7 @@ import pytest
 from blueprints.console.common.json_format import format_json
 from blueprints.console.common.json_viewer import MAX_TREE_BYTES
 from blueprints.console.quarantine.amend import validate_json
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     actions,

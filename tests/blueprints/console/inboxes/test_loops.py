@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from blueprints.console.inboxes import events
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.support.administration import administrator, change

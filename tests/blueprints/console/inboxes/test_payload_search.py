@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.reporting import payload_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, add_colleague, signed_in
 from tests.blueprints.support.assignments import settle

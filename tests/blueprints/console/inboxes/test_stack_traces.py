@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from restante.inbox.failures import MAX_TRACE_BYTES
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.inboxes.test_redaction import open_payload, set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World

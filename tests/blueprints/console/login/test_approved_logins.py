@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.members import Member
 from restante.auth.oauth.device_approval import approve
 from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.ids import Prefix, encode_id
-from restante.permissions.roles import PermissionDenied, Role
+from restante.models.members import Member, Role
+from restante.permissions.roles import PermissionDenied
 from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.browser import (
     Browser,

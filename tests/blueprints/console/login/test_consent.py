@@ -7,11 +7,10 @@ from typing import Any
 import pytest
 
 from restante.audit.entries import MAX_REASON_CHARACTERS
-from restante.auth.audiences import Audience
-from restante.auth.login.links import LinkPurpose, create_link
 from restante.auth.oauth.consent import LoginRequest
-from restante.auth.oauth.login_clients import LoginClient
-from restante.permissions.roles import Role
+from restante.members.links import create_link
+from restante.models.auth import Audience, OAuthClient
+from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -271,7 +270,9 @@ def test_error_for_a_document_client_is_a_link_instead_of_an_open_redirect(
 
 def test_long_client_id_leaves_room_for_the_host_and_scopes_in_the_audit_log() -> None:
     uri = f"https://{'a.' * 110}evil.example/done"
-    client = LoginClient("https://client.example/" + "a" * 480, "Assistant", [uri])
+    client = OAuthClient(
+        client_id="https://client.example/" + "a" * 480, name="Assistant", redirect_uris=[uri]
+    )
     text = LoginRequest(client, uri, [], Audience.MCP).describe()
     assert text.startswith("https://client.example/")
     assert text.endswith(".evil.example")

@@ -10,7 +10,7 @@ from sqlalchemy import update
 from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.models.auth import DeviceAuthorization
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

@@ -6,7 +6,7 @@ import pytest
 
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.login.test_device import agent, browser, submit_code
 from tests.blueprints.console.support.browser import (
     Browser,

@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from restante.auth import rate_limits
 from restante.models import metadata
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to
 from tests.blueprints.support.world import World

@@ -6,9 +6,10 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from restante.accounts.members import Member, deactivate_member, get_member_by_email, unbind_member
 from restante.audit.listing import list_entries
-from restante.auth.login.links import LinkPurpose, consume_link, create_link
+from restante.members.accounts import deactivate_member, get_member_by_email, unbind_member
+from restante.members.links import consume_link, create_link
+from restante.models.members import LinkPurpose, Member
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
     settings,
@@ -45,7 +46,7 @@ def test_invited_member_can_sign_in_and_out(visitor: Visitor, world: World) -> N
     assert not visitor.is_in()
     bound = world.state.database.run(lambda s: get_member_by_email(s, EMAIL))
     assert (bound.id, bound.status.value) == (who.id, "active")
-    assert bound.subject_key is not None
+    assert bound.oidc_hash is not None
 
 
 def test_verifier_nonce_and_state_are_unique_per_sign_in(visitor: Visitor) -> None:

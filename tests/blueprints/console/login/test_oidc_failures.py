@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restante.auth.login import oidc_client as calls
+from restante.members import oidc_client as calls
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
     settings,

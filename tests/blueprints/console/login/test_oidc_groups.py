@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from restante.accounts.members import deactivate_member, get_member_by_email
 from restante.audit.listing import list_entries
-from restante.permissions.roles import Role
+from restante.members.accounts import deactivate_member, get_member_by_email
+from restante.models.members import Role
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
     visitor,

@@ -11,7 +11,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.audit.listing import list_entries
-from restante.auth.login import oidc_quirks
+from restante.members import oidc_quirks
 from restante_server.cli.doctor import check_identity_provider
 from tests.blueprints.console.support.oidc_fixtures import provider, visitor, world  # noqa: F401 - pytest fixtures
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.members import Member, change_role, deactivate_member
-from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
-from restante.permissions.roles import Role
+from restante.members.accounts import change_role, deactivate_member
+from restante.members.sessions import list_sessions, revoke_all_sessions, revoke_session
+from restante.models.members import Member, Role
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,

@@ -10,11 +10,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from sqlalchemy import update
 
-from restante.accounts.members import Member, deactivate_member, get_member, reactivate_member
-from restante.auth.login.passkeys import MAX_PASSKEYS, Passkey, list_passkeys
-from restante.auth.login.relying_party import PasskeyFailure
+from restante.members.accounts import deactivate_member, get_member, reactivate_member
+from restante.members.passkeys import MAX_PASSKEYS, list_passkeys
+from restante.members.relying_party import PasskeyFailure
 from restante.models.accounts import Tenant
-from restante.permissions.roles import Role
+from restante.models.members import Member, Passkey, Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restante.auth.login.sessions import list_sessions
-from restante.permissions.roles import Role
+from restante.members.sessions import list_sessions
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import (
     SESSION,
     Browser,

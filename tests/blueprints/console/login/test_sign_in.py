@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from restante.accounts.members import create_member
-from restante.auth.login.links import LinkPurpose, create_link
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
 from tests.blueprints.conftest import (
     world,  # noqa: F401 - fixtures
 )

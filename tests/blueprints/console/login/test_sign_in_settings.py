@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.passkeys import ORIGIN
 from tests.blueprints.support.world import World

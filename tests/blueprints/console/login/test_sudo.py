@@ -6,11 +6,11 @@ from datetime import timedelta
 
 import pytest
 
-from restante.accounts.members import Member, create_member
 from restante.audit.listing import list_entries
-from restante.auth.login.links import LinkPurpose, LinkRejected, consume_link, create_link
-from restante.auth.login.sessions import LoginMethod, begin_session
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.members.links import LinkRejected, consume_link, create_link
+from restante.members.sessions import begin_session
+from restante.models.members import LinkPurpose, LoginMethod, Member, Role
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,
     settings,

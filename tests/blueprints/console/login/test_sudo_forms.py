@@ -9,10 +9,9 @@ from sqlalchemy import select
 
 from blueprints.api_common.auth import get_access
 from blueprints.console.common.guard import find_sudo_form
-from restante.accounts.members import Member
-from restante.auth.login.links import LinkPurpose, create_link
-from restante.models.members import FormDraft
-from restante.permissions.roles import RULES, Role
+from restante.members.links import create_link
+from restante.models.members import FormDraft, LinkPurpose, Member, Role
+from restante.permissions.roles import RULES
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
     provider,

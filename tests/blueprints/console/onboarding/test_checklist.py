@@ -5,8 +5,8 @@ from __future__ import annotations
 from sqlalchemy import delete, update
 
 from restante.models.inbox import Inbox, InboxEvent
+from restante.models.members import Role
 from restante.notifications.presence import write_presence
-from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 

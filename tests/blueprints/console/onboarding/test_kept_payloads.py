@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from restante.accounts.projects import load_projects
-from restante.accounts.tenants import find_tenant
-from restante.permissions.roles import Role
+from restante.accounts.tenants import get_tenant
+from restante.models.members import Role
 from restante_server.cli.demo import make_demo
 from tests.blueprints.console.inboxes.test_conversation import show_contents
 from tests.blueprints.console.inboxes.test_payload_search import search
@@ -52,7 +52,7 @@ def test_completed_event_is_found_by_text_and_shown_in_its_conversation(
     tenant, database = "demo" if origin == "demo" else "acme", world.state.database
     if origin == "demo":
         make_demo(database, tmp_path, "http://localhost")
-        world.tenants[tenant] = database.run(lambda s: find_tenant(s, tenant)).id
+        world.tenants[tenant] = database.run(lambda s: get_tenant(s, tenant)).id
     elif origin == "/device":
         admin.get(origin)
         admin.send(origin, user_code=device(world, agent_name="new").user_code)

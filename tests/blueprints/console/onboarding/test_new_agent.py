@@ -12,9 +12,9 @@ from werkzeug.test import TestResponse
 from restante.accounts.grants import get_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
-from restante.auth.login.links import LinkPurpose, create_link
+from restante.members.links import create_link
 from restante.models.auth import Credential
-from restante.permissions.roles import Role
+from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

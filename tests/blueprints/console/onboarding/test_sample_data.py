@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from restante.accounts.tenants import find_tenant
-from restante.permissions.roles import Role
+from restante.accounts.tenants import get_tenant
+from restante.models.members import Role
 from restante_server.cli.demo import make_demo
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import World
@@ -26,7 +26,7 @@ def open_overview(world: World, tenant: str) -> Browser:
 def demo(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(world.app.config, "LOCAL_DEMO", value=True)
     make_demo(world.state.database, tmp_path, "")
-    world.tenants["demo"] = world.state.database.run(lambda s: find_tenant(s, "demo")).id
+    world.tenants["demo"] = world.state.database.run(lambda s: get_tenant(s, "demo")).id
 
 
 def test_sample_data_is_loaded_once(world: World) -> None:

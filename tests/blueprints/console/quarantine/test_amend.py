@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, rejected_work, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     signed_in,

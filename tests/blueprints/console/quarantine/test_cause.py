@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World

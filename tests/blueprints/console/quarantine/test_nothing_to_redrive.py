@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events
 from tests.blueprints.console.quarantine.test_list import REDRIVE, links, read_totals
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in

@@ -6,8 +6,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from restante.accounts.members import Member
 from restante.context import SessionTimeouts
+from restante.models.members import Member
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import (
     Browser,

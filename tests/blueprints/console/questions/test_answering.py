@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante_agent.api_types.decoding import decode
 from restante_agent.api_types.inbox import Event
 from restante_agent.api_types.publishing import Receipt

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.members import Member, change_role, deactivate_member
 from restante.auth.oauth.device_flow import ANY_AGENT
-from restante.permissions.roles import Role
+from restante.members.accounts import change_role, deactivate_member
+from restante.models.members import Member, Role
 from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import device, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply

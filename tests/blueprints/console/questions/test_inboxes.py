@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.administration import audited, change, faults

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.questions.payload import parse_question
 from restante.questions.tool_calls import ToolCall
 from tests.blueprints.console.support.browser import Browser, signed_in

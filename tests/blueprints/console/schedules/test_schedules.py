@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.members import AdminCaller, change_role, deactivate_member
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.ids import Prefix, decode_id
-from restante.permissions.roles import PermissionDenied, Role
+from restante.members.accounts import change_role, deactivate_member
+from restante.models.members import Role
+from restante.permissions.roles import PermissionDenied
 from restante.schedules.manage import (
     delete_schedule,
     pause_schedule,

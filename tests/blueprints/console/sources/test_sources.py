@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.sources.counts import REFUSAL_WINDOW
 from restante.sources.schemes import Scheme
 from tests.blueprints.console.login.test_sudo_forms import reauthenticate

@@ -10,17 +10,17 @@ from flask.testing import FlaskClient
 from sqlalchemy import select
 from werkzeug.test import TestResponse
 
-from restante.accounts.members import Member, create_member
 from restante.audit.entries import IN_PROCESS
-from restante.auth.login.links import LinkPurpose, create_link
 from restante.auth.oauth.device_flow import (
     ANY_AGENT,
     DeviceAuthorization,
     poll_device_login,
     start_device_login,
 )
+from restante.members.accounts import create_member
+from restante.members.links import create_link
 from restante.models.audit import AuditEntry
-from restante.permissions.roles import Role
+from restante.models.members import LinkPurpose, Member, Role
 from tests.blueprints.console.support.html import Element, parse
 from tests.blueprints.support.world import World
 

@@ -15,7 +15,7 @@ from restante.callbacks.delivery import DeliveryResult, classify_status
 from restante.callbacks.excerpts import store_excerpt
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.models.callbacks import Callback
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size

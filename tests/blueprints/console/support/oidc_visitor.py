@@ -9,9 +9,9 @@ from urllib.parse import urlencode
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.members import Member, create_member
-from restante.auth.login.oidc_settings import RETURN_PATH
-from restante.permissions.roles import Role
+from restante.members.accounts import create_member
+from restante.members.oidc_settings import RETURN_PATH
+from restante.models.members import Member, Role
 from tests.blueprints.console.support.rogue_provider import EMAIL, RogueProvider
 from tests.blueprints.support.world import World
 

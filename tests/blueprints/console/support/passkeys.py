@@ -14,9 +14,10 @@ from webauthn.helpers import bytes_to_base64url as encode
 from webauthn.helpers import encode_cbor
 from werkzeug.test import TestResponse
 
-from restante.accounts.members import Member
 from restante.audit.entries import IN_PROCESS
-from restante.auth.login.passkeys import Credential, add_passkey, list_passkeys
+from restante.members.passkeys import add_passkey, list_passkeys
+from restante.models.auth import Credential
+from restante.models.members import Member
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.world import World
 

@@ -6,9 +6,9 @@ from typing import Any
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
 from tests.blueprints.support.sources import SECRET, sign

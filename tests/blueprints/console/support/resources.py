@@ -5,8 +5,8 @@ from __future__ import annotations
 from sqlalchemy import select
 
 from restante.audit.listing import list_entries
-from restante.auth.login.drafts import Draft, save_draft
 from restante.ids import Prefix, encode_id
+from restante.members.drafts import Draft, save_draft
 from restante.models.members import MemberSession
 from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.callbacks import add_attempts

@@ -25,7 +25,7 @@ from restante.audit.entries import (
     NewAuditEntry,
 )
 from restante.models.audit import AuditEntry
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import World, verbs

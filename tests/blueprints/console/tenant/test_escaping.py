@@ -10,7 +10,7 @@ from restante.accounts.services import create_service
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.ids import Prefix, encode_id
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.test_escaping import ATTACKS, skeleton

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from restante import __version__
-from restante.auth.login.links import LinkPurpose, create_link
-from restante.permissions.roles import Role
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.world import Caller, World

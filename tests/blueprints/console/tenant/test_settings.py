@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.members import deactivate_member
-from restante.permissions.roles import Role
+from restante.members.accounts import deactivate_member
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,

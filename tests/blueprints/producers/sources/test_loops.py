@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.sources import Sender, build_body, create_sender
 from tests.blueprints.support.world import Caller, World

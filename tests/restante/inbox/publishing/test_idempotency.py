@@ -10,8 +10,9 @@ from sqlalchemy.orm import Session
 from restante.errors import IdempotencyKeyReused
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
+from restante.models.accounts import PrincipalKind
 from restante.models.inbox import IdempotencyKey
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged

@@ -8,7 +8,7 @@ import pytest
 
 from restante.errors import IdempotencyKeyReused, ValidationFailed
 from restante.lifecycle import State
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, Tenant, pass_time

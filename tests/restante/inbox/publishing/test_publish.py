@@ -11,9 +11,9 @@ from restante.errors import InsufficientScope, RecipientRefused, ValidationFaile
 from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
+from restante.models.accounts import PrincipalKind
 from restante.models.inbox import EventContent, InboxEvent
 from restante.models.notifications import Notification
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
 from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time

@@ -7,7 +7,8 @@ import pytest
 from restante.ids import Prefix, encode_id
 from restante.inbox.publishing import receipts
 from restante.inbox.publishing.receipts import ReceiptQuery, list_receipts
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import TenantScope
 from testkit.factories import AgentInbox, Tenant, pass_time
 

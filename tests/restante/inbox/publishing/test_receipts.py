@@ -10,7 +10,8 @@ import pytest
 from restante.errors import InsufficientScope, NotFound, PageTokenInvalid
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_receipts
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.models.accounts import PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from restante.accounts.clients import Client, find_client
+from restante.accounts.clients import get_client
 from restante.ids import Prefix, encode_id
-from restante.permissions.principal import PrincipalKind
+from restante.models.accounts import Client, PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
 from testkit.factories import AgentInbox
 from tests.restante.reporting.test_inbox_list import member
@@ -13,7 +13,7 @@ from tests.restante.reporting.test_inbox_list import member
 def find_agent(inbox: AgentInbox, agent_id: bytes) -> Client:
     """Return an agent of the mailbox's tenant."""
     public_id = encode_id(Prefix.AGENT, agent_id)
-    return inbox.run(lambda s: find_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
+    return inbox.run(lambda s: get_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
 
 
 def load_points(

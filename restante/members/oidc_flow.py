@@ -17,14 +17,14 @@ from urllib.parse import urlencode, urlsplit
 from sqlalchemy.orm import Session
 
 from restante.audit.entries import AuditContext
-from restante.auth.login import oidc_client, oidc_state, oidc_users
-from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
-from restante.auth.login.oidc_quirks import build_prompt_parameters
-from restante.auth.login.oidc_settings import SKEW_SECONDS
-from restante.auth.login.sessions import resume_session
 from restante.auth.rate_limits import limit_attempts
 from restante.crypto import Encryptor
 from restante.egress.addresses import get_network
+from restante.members import oidc_client, oidc_state, oidc_users
+from restante.members.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
+from restante.members.oidc_quirks import build_prompt_parameters
+from restante.members.oidc_settings import SKEW_SECONDS
+from restante.members.sessions import resume_session
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.oidc")

@@ -24,32 +24,30 @@ from typing import Any, TypeAlias
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.members import (
-    Member,
-    MemberStatus,
+from restante.accounts.tenants import get_tenant
+from restante.audit.chain import record
+from restante.audit.entries import Action, Actor, ActorKind, AuditContext
+from restante.auth.rate_limits import limit_sign_in_guesses
+from restante.errors import NotFound
+from restante.members import sessions
+from restante.members.accounts import (
     change_role,
     create_member,
     delete_sessions,
     find_member_by_email,
     list_members_where,
+    lock_member,
     mark_signed_in,
-    update_member,
 )
-from restante.accounts.tenants import find_tenant
-from restante.audit.chain import record
-from restante.audit.entries import Action, Actor, ActorKind, AuditContext
-from restante.auth.login import sessions
-from restante.auth.login.links import delete_unused_links
-from restante.auth.login.oidc_claims import OidcIdentity
-from restante.auth.login.oidc_settings import SKEW_SECONDS, GroupMapping
-from restante.auth.login.oidc_state import InvalidState, LoginState
-from restante.auth.rate_limits import limit_sign_in_guesses
-from restante.errors import NotFound
-from restante.permissions.roles import Role
+from restante.members.links import delete_unused_links
+from restante.members.oidc_claims import OidcIdentity
+from restante.members.oidc_settings import SKEW_SECONDS, GroupMapping
+from restante.members.oidc_state import InvalidState, LoginState
+from restante.models.accounts import TenantStatus
+from restante.models.members import LoginMethod, Member, Role
 from restante.storage.clock import to_unix_time
 from restante.storage.loading import change_rows
-from restante.storage.tenant_status import TenantStatus, load_tenant_status
+from restante.storage.tenant_status import load_tenant_status
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 
@@ -65,25 +63,23 @@ class UnknownUserReason(StrEnum):
     DISABLED = "disabled"
 
 
-def find_bound_members(session: Session, key: bytes, *where: Any) -> list[Member]:
+def list_bound_members(session: Session, key: bytes, *where: Any) -> list[Member]:
     """Return the members that are bound to an identity's key."""
-    return list_members_where(session, models.members.Member.oidc_hash == key, *where)
+    return list_members_where(session, Member.oidc_hash == key, *where)
 
 
 def resolve_by_invitation(
     session: Session, identity: OidcIdentity, audit: AuditContext
 ) -> list[Member] | UnknownUserReason:
     """Return the identity's enabled members, after binding those invited by its verified email."""
-    bound = find_bound_members(session, identity.key)
+    bound = list_bound_members(session, identity.key)
     address = identity.verified_email
-    same_email = (
-        list_members_where(session, models.members.Member.email == address) if address else []
-    )
+    same_email = list_members_where(session, Member.email == address) if address else []
     tenants = {candidate.tenant_id for candidate in bound}
     unbound = [
         candidate
         for candidate in same_email
-        if candidate.subject_key is None and candidate.tenant_id not in tenants
+        if candidate.oidc_hash is None and candidate.tenant_id not in tenants
     ]
     for candidate in unbound:
         if not candidate.is_locked_out:
@@ -104,7 +100,7 @@ def bind_identity(
     with retry_on_duplicate():
         result = change_rows(
             session,
-            update(models.members.Member)
+            update(Member)
             .filter_by(member_id=user.id, oidc_hash=None)
             .values(
                 oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
@@ -133,7 +129,7 @@ def resolve_by_groups(
     if identity.groups_omitted:  # The groups are unknown, so existing sessions are left alone.
         return UnknownUserReason.TOO_MANY_GROUPS
     roles = _resolve_roles(session, identity, groups)
-    bound = find_bound_members(session, identity.key)
+    bound = list_bound_members(session, identity.key)
     for existing in bound:
         if existing.tenant_id not in roles:
             _remove_access(session, existing, audit)
@@ -160,7 +156,8 @@ def _remove_access(session: Session, user: Member, audit: AuditContext) -> None:
     if delete_sessions(session, user):
         reason = "the user is no longer in a group that has a role in this tenant"
         record(session, user.tenant_id, audit, Action.SESSION_REVOKE, user.public_id, reason=reason)
-    update_member(session, user, signed_in_at=None)
+    lock_member(session, user.id).signed_in_at = None
+    session.flush()
 
 
 def _resolve_roles(
@@ -172,9 +169,7 @@ def _resolve_roles(
         for assignment in groups.roles[group]:
             try:
                 tenant_id = (
-                    None
-                    if assignment.tenant is None
-                    else find_tenant(session, assignment.tenant).id
+                    None if assignment.tenant is None else get_tenant(session, assignment.tenant).id
                 )
             except NotFound:
                 log.warning(
@@ -200,7 +195,7 @@ def _provision_member(
     if address is None:
         return missing_email_reason(identity)
     existing = find_member_by_email(session, address, tenant_id)
-    if existing and existing.subject_key is not None:
+    if existing and existing.oidc_hash is not None:
         return UnknownUserReason.TAKEN
     is_suspended = tenant_id and load_tenant_status(session, tenant_id) is not TenantStatus.ACTIVE
     if is_suspended or (existing and existing.is_locked_out):
@@ -314,7 +309,7 @@ def sign_in_identity(
     token = sessions.begin_session(
         session,
         user,
-        method=sessions.LoginMethod.OIDC,
+        method=LoginMethod.OIDC,
         user_agent=user_agent,
         authenticated_ago=authenticated_ago,
         audit=audit,
@@ -366,13 +361,14 @@ def reauthenticate_identity(
     signed_in = sessions.resume_session(session, session_token)
     if signed_in is None or signed_in.session_id != login_state.session_id:
         return reject(OidcFailure.SESSION_OVER)
-    if signed_in.member.subject_key != identity.key:
+    if signed_in.member.oidc_hash != identity.key:
         return reject(OidcFailure.OTHER_PERSON, user=signed_in.member)
     if groups is not None:
+        role = signed_in.member.role
         members = resolve_by_groups(session, identity, groups, _with_claimed_actor(audit, identity))
         if isinstance(members, UnknownUserReason):
             return reject(members)
-        if signed_in.member not in members:
+        if signed_in.member not in members or signed_in.member.role is not role:
             return reject(OidcFailure.SESSION_OVER)
     started_at = to_unix_time(login_state.began_at)
     earliest, latest = started_at - SKEW_SECONDS, login_state.now + SKEW_SECONDS
@@ -380,25 +376,21 @@ def reauthenticate_identity(
         return reject(OidcFailure.NO_AUTH_TIME, user=signed_in.member)
     if not int(earliest) <= auth_time <= latest:
         return reject(OidcFailure.NOT_REAUTHENTICATED, user=signed_in.member)
-    token = sessions.enter_sudo_mode(
-        session, signed_in, method=sessions.LoginMethod.OIDC, audit=audit
-    )
+    token = sessions.enter_sudo_mode(session, signed_in, method=LoginMethod.OIDC, audit=audit)
     return LoginSucceeded(token, login_state.return_path)
 
 
 def list_other_members(session: Session, signed_in: sessions.SignedIn) -> list[Member]:
     """Return the user's members in other tenants that a login has confirmed during this session."""
-    key = signed_in.member.subject_key
-    if key is None or signed_in.method is not sessions.LoginMethod.OIDC:
+    key = signed_in.member.oidc_hash
+    if key is None or signed_in.method is not LoginMethod.OIDC:
         return []
-    confirmed = models.members.Member.signed_in_at >= signed_in.created_at
-    members = find_bound_members(session, key, confirmed)
+    confirmed = Member.signed_in_at >= signed_in.created_at
+    members = list_bound_members(session, key, confirmed)
     return [
         candidate
         for candidate in members
-        if candidate.id != signed_in.member.id
-        and candidate.status is MemberStatus.ACTIVE
-        and not candidate.tenant_suspended
+        if candidate.id != signed_in.member.id and candidate.is_active
     ]
 
 

@@ -8,17 +8,17 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import select
 
-from restante.accounts.members import (
+from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.audit.listing import list_entries
+from restante.errors import NotFound, RateLimited, ValidationFailed
+from restante.ids import new_id
+from restante.members.accounts import (
     AmbiguousMember,
-    Member,
     create_member,
     deactivate_member,
     get_member_by_email,
 )
-from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.audit.listing import list_entries
-from restante.auth.login.links import (
-    LinkPurpose,
+from restante.members.links import (
     LinkRejected,
     LinkRejectionReason,
     MemberDisabled,
@@ -27,18 +27,21 @@ from restante.auth.login.links import (
     inspect_link,
     sign_in_by_link,
 )
-from restante.auth.login.sessions import (
-    LoginMethod,
+from restante.members.sessions import (
     begin_session,
     end_session,
     list_sessions,
     resume_session,
     revoke_session,
 )
-from restante.errors import NotFound, RateLimited, ValidationFailed
-from restante.ids import new_id
-from restante.models.members import MemberSession, SignInLink
-from restante.permissions.roles import Role
+from restante.models.members import (
+    LinkPurpose,
+    LoginMethod,
+    Member,
+    MemberSession,
+    Role,
+    SignInLink,
+)
 from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase

@@ -31,13 +31,13 @@ from joserfc.errors import ClaimError, JoseError
 from joserfc.jwk import JWKRegistry
 
 from restante.auth.access_tokens import parse_json_object
-from restante.auth.login.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant, list_issuer_names
-from restante.auth.login.oidc_settings import SKEW_SECONDS, WELL_KNOWN, OidcConfig
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Purpose
 from restante.egress.url import parse_url
 from restante.errors import RestanteError
+from restante.members.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant, list_issuer_names
+from restante.members.oidc_settings import SKEW_SECONDS, WELL_KNOWN, OidcConfig
 from restante.tokens import decode_base64url, hash_secret
 
 MAX_TOKEN_AGE_SECONDS = 600
@@ -313,8 +313,8 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
         authorization_endpoint=_get_required_url(document, "authorization_endpoint", issuer),
         token_endpoint=_get_required_url(document, "token_endpoint", issuer),
         jwks_uri=_get_required_url(document, "jwks_uri", issuer),
-        userinfo_endpoint=_get_url(document, "userinfo_endpoint", issuer),
-        end_session_endpoint=_get_url(document, "end_session_endpoint", issuer),
+        userinfo_endpoint=_find_url(document, "userinfo_endpoint", issuer),
+        end_session_endpoint=_find_url(document, "end_session_endpoint", issuer),
         auth_method=POST if methods and BASIC not in methods else BASIC,
         algorithms=algorithms or None,
         sends_issuer=document.get("authorization_response_iss_parameter_supported") is True,
@@ -323,13 +323,13 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
 
 
 def _get_required_url(document: Mapping[str, Any], name: str, issuer: str) -> str:
-    url = _get_url(document, name, issuer)
+    url = _find_url(document, name, issuer)
     if url is None:
         raise ProviderFailed(ProviderFailureCause.UNFIT, f"the provider's metadata has no {name}")
     return url
 
 
-def _get_url(document: Mapping[str, Any], name: str, issuer: str) -> str | None:
+def _find_url(document: Mapping[str, Any], name: str, issuer: str) -> str | None:
     """Return a URL field unchanged. It must use https, unless the issuer uses http on loopback."""
     value = document.get(name)
     if value is None:

@@ -7,19 +7,20 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import select
 
-from restante import models
-from restante.accounts.members import Member, create_member
 from restante.audit.entries import Actor, ActorKind, AuditContext
-from restante.auth.login.oidc_claims import OidcIdentity
-from restante.auth.login.oidc_settings import GroupMapping, TenantRole
-from restante.auth.login.oidc_state import (
+from restante.crypto import Encryptor
+from restante.ids import Prefix, encode_id
+from restante.members.accounts import create_member
+from restante.members.oidc_claims import OidcIdentity
+from restante.members.oidc_settings import GroupMapping, TenantRole
+from restante.members.oidc_state import (
     InvalidState,
     LoginSecrets,
     LoginState,
     consume_login_state,
     create_login_state,
 )
-from restante.auth.login.oidc_users import (
+from restante.members.oidc_users import (
     LoginFailed,
     LoginSucceeded,
     UnknownUserReason,
@@ -27,11 +28,8 @@ from restante.auth.login.oidc_users import (
     resolve_by_invitation,
     sign_in_identity,
 )
-from restante.auth.login.sessions import resume_session
-from restante.crypto import Encryptor
-from restante.ids import Prefix, encode_id
-from restante.models.members import OidcTransaction
-from restante.permissions.roles import Role
+from restante.members.sessions import resume_session
+from restante.models.members import Member, OidcTransaction, Role
 from testkit.factories import Tenant
 from testkit.serving import SECRET_KEY
 from tests.races.players import Player
@@ -197,5 +195,5 @@ def test_groups_create_update_and_lock_out_members(database: TestDatabase, tenan
     assert isinstance(changed, list)
     assert [(item.id, item.role) for item in changed] == [(created[0].id, Role.TENANT_ADMIN)]
     assert come("others") is UnknownUserReason.NO_GROUP
-    count = database.run(lambda s: len(s.execute(select(models.members.Member.__table__)).all()))
+    count = database.run(lambda s: len(s.execute(select(Member.__table__)).all()))
     assert count == 1

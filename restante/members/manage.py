@@ -1,4 +1,4 @@
-"""List, invite and manage the members of a tenant, which are its members.
+"""List, invite and manage the members of a tenant.
 
 Platform administrators belong to no tenant. A tenant must keep one active administrator, even if
 the last one demotes themselves or two demote each other at once; `_require_another_admin` enforces
@@ -10,38 +10,31 @@ take a member's `public_id` raise NotFound if the tenant has no such member.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from datetime import datetime
-from typing import Any
-
-from sqlalchemy import Row, func, select
+from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts import approved_logins
-from restante.accounts.members import (
-    MEMBERS,
-    AdminCaller,
-    Member,
-    MemberStatus,
+from restante.accounts.admin import AdminCaller
+from restante.audit.chain import record_refusal
+from restante.audit.entries import Action, Actor
+from restante.auth import approved_logins
+from restante.errors import NotFound, RestanteError, ValidationFailed
+from restante.ids import Prefix, decode_id
+from restante.members import sessions as login_sessions
+from restante.members.accounts import (
     change_role,
     create_member,
     deactivate_member,
     reactivate_member,
     select_members,
 )
-from restante.audit.chain import record_refusal
-from restante.audit.entries import Action
-from restante.auth.login import sessions as login_sessions
-from restante.auth.login.links import LinkPurpose, create_link, delete_unused_links
-from restante.auth.login.passkeys import Passkey, list_passkeys, remove_all_passkeys
-from restante.errors import NotFound, RestanteError, ValidationFailed
-from restante.ids import Prefix, decode_id
-from restante.models.members import MemberSession
+from restante.members.links import create_link, delete_unused_links
+from restante.members.passkeys import list_passkeys, remove_all_passkeys
+from restante.models.auth import Login
+from restante.models.members import LinkPurpose, Member, MemberSession, MemberStatus, Passkey, Role
 from restante.models.types import AnySelect
-from restante.permissions.roles import Permission, Role
+from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.loading import fetch_one
+from restante.storage.loading import get_or_raise
 from restante.storage.pagination import Page, fetch_page
 
 MEMBER_ROLES = (Role.OPERATOR, Role.TENANT_ADMIN)
@@ -52,32 +45,17 @@ class LastAdmin(RestanteError):
     """A tenant needs at least one active admin. Make another member a tenant admin first."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberSummary:
-    """A member with the details that administrators see. `sessions` counts live sessions."""
-
-    member: Member
-    created_at: datetime
-    signed_in_at: datetime | None
-    sessions: int
-
-    @property
-    def public_id(self) -> str:
-        """The public id, `opr_…`."""
-        return self.member.public_id
-
-
 def list_members(
     session: Session, admin: AdminCaller, *, limit: int, token: str | None = None
-) -> Page[MemberSummary]:
-    """Return a page of the tenant's members, in any status. Raises PageTokenInvalid."""
+) -> Page[tuple[Member, int]]:
+    """Return a page of members, each with their number of live sessions. Raises PageTokenInvalid."""
     admin.require(Permission.MEMBERS_READ)
     return _load_page(session, admin.tenant_id, limit=limit, token=token)
 
 
 def list_platform_admins(
     session: Session, *, limit: int, token: str | None = None
-) -> Page[MemberSummary]:
+) -> Page[tuple[Member, int]]:
     """Return a page of platform administrators. Raises PageTokenInvalid.
 
     No permission is checked, so this is only for callers with direct access to the database.
@@ -87,43 +65,43 @@ def list_platform_admins(
 
 def _load_page(
     session: Session, tenant_id: bytes | None, *, limit: int, token: str | None
-) -> Page[MemberSummary]:
+) -> Page[tuple[Member, int]]:
     list_key = ("members", tenant_id.hex() if tenant_id else "")
-    query = _select_members(session, tenant_id)
-    page = fetch_page(
-        session, query, list_key, by=models.members.Member.email, limit=limit, token=token
+    sessions = select(func.count()).where(
+        MemberSession.member_id == Member.member_id,
+        MemberSession.expires_at > database_now(session),
     )
-    return page.map(_build_member)
+    query = _select_in_tenant(tenant_id).add_columns(sessions.scalar_subquery())
+    page = fetch_page(session, query, list_key, by=Member.email, limit=limit, token=token)
+    return page.map(lambda row: (row[0], row[1]))
 
 
-def read_member(session: Session, admin: AdminCaller, public_id: str) -> MemberSummary:
+def read_member(session: Session, admin: AdminCaller, public_id: str) -> Member:
     """Return one member of the tenant."""
     admin.require(Permission.MEMBERS_READ)
-    return _find_member(session, admin, public_id)
+    return _get_member(session, admin, public_id)
 
 
 def list_member_sessions(
-    session: Session, admin: AdminCaller, member: MemberSummary
-) -> list[login_sessions.SessionSummary]:
+    session: Session, admin: AdminCaller, member: Member
+) -> list[MemberSession]:
     """Return a member's live sessions."""
     admin.require(Permission.MEMBERS_READ)
-    return login_sessions.list_sessions(session, member.member.id)
+    return login_sessions.list_sessions(session, member.id)
 
 
-def list_member_passkeys(
-    session: Session, admin: AdminCaller, member: MemberSummary
-) -> list[Passkey]:
+def list_member_passkeys(session: Session, admin: AdminCaller, member: Member) -> list[Passkey]:
     """Return a member's passkeys, oldest first."""
     admin.require(Permission.MEMBERS_READ)
-    return list_passkeys(session, member.member)
+    return list_passkeys(session, member)
 
 
 def logins_approved_by(
-    session: Session, admin: AdminCaller, member: MemberSummary, *, limit: int
-) -> list[approved_logins.ApprovedLogin]:
+    session: Session, admin: AdminCaller, member: Member, *, limit: int
+) -> list[Login]:
     """Return up to `limit` live device logins that the member approved, newest first."""
     admin.require(Permission.MEMBERS_READ)
-    return approved_logins.list_approved_logins(session, member.member.id, limit=limit)
+    return approved_logins.list_approved_logins(session, member.id, limit=limit)
 
 
 def revoke_logins_approved_by(session: Session, admin: AdminCaller, public_id: str) -> None:
@@ -187,7 +165,7 @@ def revoke_member_passkeys(session: Session, admin: AdminCaller, public_id: str)
         SudoRequired: The passkeys are the caller's own, and the caller has not authenticated recently.
     """
     target = _lock_for_revocation(session, admin, public_id)
-    if target.actor == admin.audit.actor:
+    if Actor.from_member(target) == admin.audit.actor:
         admin.require(Permission.MEMBERS_WRITE)
     delete_unused_links(session, target)
     remove_all_passkeys(session, target, audit=admin.audit)
@@ -216,7 +194,7 @@ def disable_member(session: Session, admin: AdminCaller, public_id: str) -> Memb
         return target
     _require_another_admin(session, admin, target, Action.MEMBER_DISABLE)
     deactivate_member(session, admin.tenant_id, target.id, audit=admin.audit)
-    return replace(target, status=MemberStatus.DISABLED)
+    return target
 
 
 def enable_member(session: Session, admin: AdminCaller, public_id: str) -> Member:
@@ -247,12 +225,12 @@ def _issue_link(session: Session, admin: AdminCaller, target: Member, purpose: L
 
 def _lock_for_change(session: Session, admin: AdminCaller, public_id: str) -> Member:
     admin.require(Permission.MEMBERS_WRITE)
-    return _find_member(session, admin, public_id, locked=True).member
+    return _get_member(session, admin, public_id, locked=True)
 
 
 def _lock_for_revocation(session: Session, admin: AdminCaller, public_id: str) -> Member:
     admin.require(Permission.MEMBERS_DISABLE)
-    return _find_member(session, admin, public_id, locked=True).member
+    return _get_member(session, admin, public_id, locked=True)
 
 
 def is_last_admin(session: Session, admin: AdminCaller, target: Member) -> bool:
@@ -265,13 +243,13 @@ def is_last_admin(session: Session, admin: AdminCaller, target: Member) -> bool:
 def _select_admin_ids(admin: AdminCaller) -> AnySelect:
     """Select the ids of the tenant's active administrators, in ascending order."""
     return (
-        select(models.members.Member.member_id)
+        select(Member.member_id)
         .filter_by(
             tenant_id=admin.tenant_id,
             role=Role.TENANT_ADMIN.value,
             status=MemberStatus.ACTIVE.value,
         )
-        .order_by(models.members.Member.member_id)
+        .order_by(Member.member_id)
     )
 
 
@@ -298,41 +276,21 @@ def _parse_role(text: str) -> Role:
     return Role(text)
 
 
-def _select_members(session: Session, tenant_id: bytes | None) -> AnySelect:
-    roles = MEMBER_ROLES if tenant_id else (Role.PLATFORM_ADMIN,)
-    open_sessions = (
-        select(func.count())
-        .where(
-            MemberSession.member_id == models.members.Member.member_id,
-            MemberSession.expires_at > database_now(session),
-        )
-        .label("sessions")
-    )
-    return select_members(
-        models.members.Member.created_at, models.members.Member.signed_in_at, open_sessions
-    ).where(
-        models.members.Member.tenant_id == tenant_id,
-        models.members.Member.role.in_([role.value for role in roles]),
-    )
-
-
-def _find_member(
+def _get_member(
     session: Session, admin: AdminCaller, public_id: str, *, locked: bool = False
-) -> MemberSummary:
+) -> Member:
     member_id = decode_id(Prefix.MEMBER, public_id)
     if locked:
         conditions = (
-            models.members.Member.member_id == member_id,
-            models.members.Member.tenant_id == admin.tenant_id,
+            Member.member_id == member_id,
+            Member.tenant_id == admin.tenant_id,
         )
-        session.execute(
-            select(models.members.Member.member_id).where(*conditions).with_for_update()
-        )
-    query = _select_members(session, admin.tenant_id).where(
-        models.members.Member.member_id == member_id
+        session.execute(select(Member.member_id).where(*conditions).with_for_update())
+    return get_or_raise(
+        session, _select_in_tenant(admin.tenant_id).where(Member.member_id == member_id)
     )
-    return _build_member(fetch_one(session, query))
 
 
-def _build_member(row: Row[Any]) -> MemberSummary:
-    return MemberSummary(MEMBERS.build(row), row.created_at, row.signed_in_at, row.sessions)
+def _select_in_tenant(tenant_id: bytes | None) -> Select[Member]:
+    roles = MEMBER_ROLES if tenant_id else (Role.PLATFORM_ADMIN,)
+    return select_members().where(Member.tenant_id == tenant_id, Member.role.in_(roles))

@@ -11,13 +11,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 import orjson
-from sqlalchemy import delete, insert, select
+from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import Member
-from restante.auth.login.sessions import SignedIn
 from restante.ids import new_id
-from restante.models.members import FormDraft
+from restante.members.sessions import SignedIn
+from restante.models.members import FormDraft, Member
 from restante.storage.clock import database_now
 
 DRAFT_LIFETIME = timedelta(minutes=30)
@@ -42,19 +41,21 @@ class Draft:
 
 def save_draft(session: Session, owner: SignedIn | Member, draft: Draft) -> str:
     """Save a draft for one session, or for any session of a member. Return its hex id."""
-    columns, draft_id = FormDraft, new_id()
+    draft_id = new_id()
     owner_id = owner.session_id if isinstance(owner, SignedIn) else owner.id
     existing = session.execute(
-        select(columns.draft_id)
-        .where(columns.session_id == owner_id)
-        .order_by(columns.draft_id.desc())
+        select(FormDraft.draft_id)
+        .where(FormDraft.session_id == owner_id)
+        .order_by(FormDraft.draft_id.desc())
     )
     if excess := list(existing.scalars())[MAX_DRAFTS - 1 :]:
         session.execute(
-            delete(FormDraft).where(columns.draft_id.in_(excess), columns.session_id == owner_id)
+            delete(FormDraft).where(
+                FormDraft.draft_id.in_(excess), FormDraft.session_id == owner_id
+            )
         )
-    session.execute(
-        insert(FormDraft).values(
+    session.add(
+        FormDraft(
             draft_id=draft_id,
             session_id=owner_id,
             action=draft.action,
@@ -63,6 +64,7 @@ def save_draft(session: Session, owner: SignedIn | Member, draft: Draft) -> str:
             expires_at=database_now(session) + DRAFT_LIFETIME,
         )
     )
+    session.flush()
     return draft_id.hex()
 
 
@@ -72,13 +74,12 @@ def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | 
         raw_id = bytes.fromhex(draft_id)
     except ValueError:
         return None
-    columns = FormDraft
-    query = select(FormDraft.__table__).where(
-        columns.draft_id == raw_id,
-        columns.session_id.in_((signed_in.session_id, signed_in.member.id)),
-        columns.expires_at > database_now(session),
+    query = select(FormDraft).where(
+        FormDraft.draft_id == raw_id,
+        FormDraft.session_id.in_((signed_in.session_id, signed_in.member.id)),
+        FormDraft.expires_at > database_now(session),
     )
-    row = session.execute(query).one_or_none() if len(raw_id) == 16 else None
+    row = session.scalar(query) if len(raw_id) == 16 else None
     if row is None:
         return None
     fields = tuple((name, text) for name, text in orjson.loads(row.fields))

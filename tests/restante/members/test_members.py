@@ -7,25 +7,20 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.members import (
-    AdminCaller,
-    Member,
-    MemberStatus,
-    create_member,
-    get_member,
-)
+from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import create_tenant
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
-from restante.auth.login.links import (
-    LinkPurpose,
+from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
+from restante.members.accounts import create_member, get_member
+from restante.members.links import (
     LinkRejected,
     LinkRejectionReason,
     consume_link,
     create_link,
     inspect_link,
 )
-from restante.auth.login.members import (
+from restante.members.manage import (
     LastAdmin,
     disable_member,
     enable_member,
@@ -39,9 +34,9 @@ from restante.auth.login.members import (
     reinvite_member,
     set_member_role,
 )
-from restante.auth.login.sessions import LoginMethod, begin_session, resume_session
-from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
-from restante.permissions.roles import PermissionDenied, Role, SudoRequired
+from restante.members.sessions import begin_session, resume_session
+from restante.models.members import LinkPurpose, LoginMethod, Member, MemberStatus, Role
+from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.storage.transaction import Database
 
 CHANGES = (reinvite_member, disable_member, enable_member, end_member_sessions)

@@ -11,29 +11,22 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from enum import StrEnum
+from functools import cache
 from typing import Any
 
-from sqlalchemy import delete, exists, insert, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import Select, bindparam, delete, exists, select, update
+from sqlalchemy.orm import Session, aliased, contains_eager
 
-from restante import models
-from restante.accounts.members import (
-    MEMBERS,
-    Member,
-    MemberStatus,
-    delete_device_links,
-    select_members,
-)
 from restante.audit.chain import record, record_refusal
-from restante.audit.entries import IN_PROCESS, Action, AuditContext
+from restante.audit.entries import IN_PROCESS, Action, Actor, AuditContext
 from restante.context import context
 from restante.errors import NotFound
-from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.models.members import MemberSession
+from restante.ids import Prefix, decode_id, encode_id, new_id
+from restante.members.accounts import delete_device_links
+from restante.models.members import LoginMethod, Member, MemberSession, MemberStatus
 from restante.permissions.roles import PermissionDenied
 from restante.storage.clock import database_now
-from restante.storage.loading import RowLoader, change_rows
+from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 TOUCH_INTERVAL = timedelta(minutes=1)
@@ -41,21 +34,6 @@ TOUCH_INTERVAL = timedelta(minutes=1)
 
 _SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
 _MAX_USER_AGENT_LENGTH = 512
-_COLLEAGUE = models.members.Member.__table__.alias("colleague")
-_HAS_COLLEAGUES = exists().where(
-    _COLLEAGUE.c.tenant_id.is_not_distinct_from(models.members.Member.tenant_id),
-    _COLLEAGUE.c.member_id != models.members.Member.member_id,
-    _COLLEAGUE.c.status != MemberStatus.DISABLED.value,
-)
-
-
-class LoginMethod(StrEnum):
-    """The way a member authenticated."""
-
-    LINK = "link"  # A link from the command line.
-    CONSOLE_LINK = "console"  # An invitation, a recovery link or a link for another device.
-    OIDC = "oidc"
-    PASSKEY = "passkey"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,26 +59,6 @@ class SignedIn:
         """Whether the member last authenticated on another device, before this session began."""
         is_earlier = self.sudo_at is not None and self.sudo_at < self.created_at
         return is_earlier and self.method is LoginMethod.CONSOLE_LINK
-
-
-_SESSIONS = RowLoader(SignedIn, MemberSession.__table__)
-
-
-@dataclass(frozen=True, slots=True)
-class SessionSummary:
-    """A session as it appears in a list of a member's sessions."""
-
-    session_id: bytes
-    method: LoginMethod
-    created_at: datetime
-    seen_at: datetime
-    address: str | None
-    user_agent: str | None
-
-    public_id = PublicIdProperty(Prefix.SESSION, "session_id")
-
-
-_SUMMARIES = RowLoader(SessionSummary, MemberSession.__table__)
 
 
 def accepts_method(session: Session, method: LoginMethod) -> bool:
@@ -137,12 +95,12 @@ def begin_session(
     _require_method(session, method)
     token = new_secret(_SESSION_PREFIX)
     now, session_id = database_now(session), new_id()
-    session.execute(
-        insert(MemberSession).values(
+    session.add(
+        MemberSession(
             session_id=session_id,
             token_hash=hash_secret(token),
             member_id=user.id,
-            method=method.value,
+            method=method,
             created_at=now,
             seen_at=now,
             expires_at=_compute_expiry(session, created_at=now, seen_at=now),
@@ -151,6 +109,7 @@ def begin_session(
             user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
         )
     )
+    session.flush()
     _record(session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value)
     return token
 
@@ -160,56 +119,53 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
 
     Pass `extend=False` for requests that a page sends by itself, which do not count as activity.
     """
-    row = _find_session(session, token)
-    if row is None or not _may_use_session(session, row):
+    stored, has_colleagues = _load_session(session, token)
+    if stored is None or not _may_use_session(session, stored):
         return None
     now = database_now(session)
-    if row.expires_at <= now:
+    if stored.expires_at <= now:
         return None
-    if extend and now - row.seen_at >= TOUCH_INTERVAL:
-        session.execute(
-            update(MemberSession)
-            .filter_by(session_id=row.session_id)
-            .values(
-                seen_at=now,
-                expires_at=_compute_expiry(session, created_at=row.created_at, seen_at=now),
-            )
-        )
+    if extend and now - stored.seen_at >= TOUCH_INTERVAL:
+        stored.seen_at = now
+        stored.expires_at = _compute_expiry(session, created_at=stored.created_at, seen_at=now)
+        session.flush()
     sudo_after = now - context(session).session_timeouts.sudo
-    in_sudo_mode = row.sudo_at is not None and row.sudo_at > sudo_after
-    return _SESSIONS.build(
-        row,
-        member=MEMBERS.build(row),
-        in_sudo_mode=in_sudo_mode,
-        is_only_member=not row.has_colleagues,
+    in_sudo_mode = stored.sudo_at is not None and stored.sudo_at > sudo_after
+    return SignedIn(
+        stored.id,
+        stored.member,
+        stored.method,
+        stored.created_at,
+        stored.sudo_at,
+        in_sudo_mode,
+        is_only_member=not has_colleagues,
     )
 
 
 def find_timed_out_member(session: Session, token: str) -> Member | None:
     """Return the member of a session that timed out. Return None if it is live, ended or unknown."""
-    row = _find_session(session, token)
-    if row is None or not _may_use_session(session, row):
+    stored, _ = _load_session(session, token)
+    if stored is None or not _may_use_session(session, stored):
         return None
-    return MEMBERS.build(row) if row.expires_at <= database_now(session) else None
+    return stored.member if stored.expires_at <= database_now(session) else None
 
 
 def end_session(session: Session, token: str | None, *, audit: AuditContext = IN_PROCESS) -> None:
     """Sign out. Do nothing if there is no cookie or its session has already ended."""
-    row = _find_session(session, token)
-    if row is None:
+    stored, _ = _load_session(session, token)
+    if stored is None:
         return
-    delete_device_links(session, MEMBERS.build(row).id)
-    statement = delete(MemberSession).where(MemberSession.session_id == row.session_id)
+    delete_device_links(session, stored.member.id)
+    statement = delete(MemberSession).where(MemberSession.session_id == stored.session_id)
     if change_rows(session, statement):
-        _record(session, Action.SESSION_END, MEMBERS.build(row), row.session_id, audit)
+        _record(session, Action.SESSION_END, stored.member, stored.session_id, audit)
 
 
-def list_sessions(session: Session, member_id: bytes) -> list[SessionSummary]:
+def list_sessions(session: Session, member_id: bytes) -> list[MemberSession]:
     """Return a member's live sessions, newest first."""
-    columns = MemberSession
-    is_live = columns.expires_at > database_now(session)
-    query = _SUMMARIES.select().where(columns.member_id == member_id, is_live)
-    return _SUMMARIES.all(session, query.order_by(columns.session_id.desc()))
+    is_live = MemberSession.expires_at > database_now(session)
+    query = select(MemberSession).where(MemberSession.member_id == member_id, is_live)
+    return list(session.scalars(query.order_by(MemberSession.session_id.desc())))
 
 
 def revoke_session(
@@ -263,28 +219,31 @@ def record_member_refusal(
     record_refusal(session, tenant_id, audit, action, target, reason=reason)
 
 
-def _find_session(session: Session, token: str | None) -> Any:
-    """Return the row of a cookie's session with its member, even if it has expired, or None."""
-    if token is None:
-        return None
-    columns = MemberSession
-    query = (
-        select_members(
-            _HAS_COLLEAGUES.label("has_colleagues"),
-            *_SESSIONS.columns,
-            columns.seen_at,
-            columns.expires_at,
-        )
-        .join(MemberSession, columns.member_id == models.members.Member.member_id)
-        .where(columns.token_hash == hash_secret(token))
+@cache
+def _select_session() -> Select[MemberSession, bool]:
+    """Select the session with a `token_hash`, and whether its member has colleagues."""
+    colleague = aliased(Member, name="colleague")
+    has_colleagues = exists().where(
+        colleague.tenant_id.is_not_distinct_from(Member.tenant_id),
+        colleague.member_id != Member.member_id,
+        colleague.status != MemberStatus.DISABLED,
     )
-    return session.execute(query).one_or_none()
+    return (
+        select(MemberSession, has_colleagues)
+        .join(MemberSession.member)
+        .options(contains_eager(MemberSession.member).joinedload(Member.tenant))
+        .where(MemberSession.token_hash == bindparam("token_hash"))
+    )
 
 
-def _may_use_session(session: Session, row: Any) -> bool:
-    user = MEMBERS.build(row)
-    is_active = user.status is MemberStatus.ACTIVE and not user.tenant_suspended
-    return is_active and accepts_method(session, row.method)
+def _load_session(session: Session, token: str | None) -> tuple[MemberSession | None, bool]:
+    """Return a cookie's session, even if it has expired, and whether its member has colleagues."""
+    found = token and session.execute(_select_session(), {"token_hash": hash_secret(token)}).first()
+    return (found[0], found[1]) if found else (None, False)
+
+
+def _may_use_session(session: Session, stored: MemberSession) -> bool:
+    return stored.member.is_active and accepts_method(session, stored.method)
 
 
 def _compute_expiry(session: Session, *, created_at: datetime, seen_at: datetime) -> datetime:
@@ -303,7 +262,7 @@ def _record(
 ) -> None:
     """Audit an action that a member took on their own session."""
     target = encode_id(Prefix.SESSION, session_id)
-    member_audit = replace(audit, actor=user.actor)
+    member_audit = replace(audit, actor=Actor.from_member(user))
     record(session, user.tenant_id, member_audit, action, target, reason=reason)
 
 

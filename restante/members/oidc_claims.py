@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from restante.accounts.members import check_email
-from restante.auth.login.oidc_settings import OidcConfig
 from restante.errors import ValidationFailed
+from restante.members.accounts import check_email
+from restante.members.oidc_settings import OidcConfig
 from restante.tokens import hash_secret
 
 Claims: TypeAlias = Mapping[str, Any]
@@ -46,7 +46,7 @@ class OidcIdentity:
     @property
     def key(self) -> bytes:
         """The hash that binds a member to this identity."""
-        return subject_key(self.issuer, self.subject)
+        return oidc_hash(self.issuer, self.subject)
 
     @property
     def verified_email(self) -> str | None:
@@ -59,7 +59,7 @@ class OidcIdentity:
             return None
 
 
-def subject_key(issuer: str, subject: str) -> bytes:
+def oidc_hash(issuer: str, subject: str) -> bytes:
     """Return the SHA-256 hash of the issuer and the subject, separated by a NUL byte."""
     return hash_secret(f"{issuer}\0{subject}")
 
@@ -87,11 +87,11 @@ def parse_identity(config: OidcConfig, token: Claims, userinfo: Claims) -> OidcI
         if claims.get(name) is not None and str(claims[name]).lower() not in ("true", "1")
     ]
     verified = config.trust_email or any(claims.get("email_verified") is True for claims in naming)
-    groups = _find_values(sources, config.groups.claim) if config.groups else frozenset()
+    groups = _read_values(sources, config.groups.claim) if config.groups else frozenset()
     unmet = [
         name
         for name, accepted in config.required_claims.items()
-        if not accepted & _find_values(sources, name)
+        if not accepted & _read_values(sources, name)
     ]
     return OidcIdentity(
         issuer=config.issuer,
@@ -121,7 +121,7 @@ def _fold(text: str) -> bytes:
     return text.encode("utf-8", "surrogatepass").lower()
 
 
-def _find_values(sources: Sequence[Claims], name: str) -> frozenset[str]:
+def _read_values(sources: Sequence[Claims], name: str) -> frozenset[str]:
     """Return the strings in a claim, which may be one string or a list."""
     found = (_find_claim(claims, name) for claims in sources)
     value = next((value for value in found if value is not None), None)

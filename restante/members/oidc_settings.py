@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from restante.auth.login.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant
 from restante.egress.policy import parse_issuer
-from restante.permissions.roles import Role
+from restante.members.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant
+from restante.models.members import Role
 
 DEFAULT_SCOPE = "openid email"
 SKEW_SECONDS = 60

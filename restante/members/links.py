@@ -8,35 +8,27 @@ also removes the member's passkeys and ends their sessions.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import delete, select, update
+from sqlalchemy.orm import Session, joinedload
 
-from restante.accounts import members
 from restante.audit.chain import record
-from restante.audit.entries import IN_PROCESS, Action, AuditContext
-from restante.auth.login import sessions
-from restante.auth.login.passkeys import remove_all_passkeys
+from restante.audit.entries import IN_PROCESS, Action, Actor, AuditContext
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.context import context
 from restante.errors import RestanteError
-from restante.models.members import Member, SignInLink
-from restante.permissions.roles import Role, SudoRequired
+from restante.members import accounts, sessions
+from restante.members.passkeys import remove_all_passkeys
+from restante.models.members import LinkPurpose, Member, MemberStatus, Role, SignInLink
+from restante.models.types import not_null
+from restante.permissions.roles import SudoRequired
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
 from restante.tokens import hash_secret, new_secret
 
 _LINK_PREFIX = "rstl_"
-
-
-class LinkPurpose(StrEnum):
-    """The purpose of a link, which determines its lifetime."""
-
-    INVITE = "invite"
-    SIGN_IN = "sign_in"
-    RECOVERY = "recovery"
 
 
 LINK_LIFETIMES = {
@@ -62,7 +54,7 @@ class LinkRejected:
     """A rejected link. `member` is the link's owner, if known."""
 
     reason: LinkRejectionReason
-    member: members.Member | None = None
+    member: Member | None = None
 
 
 class MemberDisabled(RestanteError):
@@ -71,7 +63,7 @@ class MemberDisabled(RestanteError):
 
 def create_link(
     session: Session,
-    user: members.Member,
+    user: Member,
     purpose: LinkPurpose,
     *,
     issuer_id: bytes | None = None,
@@ -82,22 +74,23 @@ def create_link(
     A link with an `issuer_id` works only on a server without an identity provider. The issuer of
     an invitation or a recovery link must also still be an active tenant admin.
     """
-    if user.status is members.MemberStatus.DISABLED:
+    if user.status is MemberStatus.DISABLED:
         raise MemberDisabled
     secret = new_secret(_LINK_PREFIX)
-    is_for_device = purpose is LinkPurpose.SIGN_IN and issuer_id == user.id
     now = database_now(session)
-    session.execute(
-        insert(SignInLink).values(
-            link_hash=hash_secret(secret),
-            purpose=purpose.value,
-            member_id=user.id,
-            issuer_id=issuer_id,
-            created_at=now,
-            expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
-        )
+    link = SignInLink(
+        link_hash=hash_secret(secret),
+        purpose=purpose,
+        member_id=user.id,
+        issuer_id=issuer_id,
+        created_at=now,
     )
-    reason = "another device" if is_for_device else purpose.value
+    link.expires_at = now + (
+        DEVICE_LINK_LIFETIME if link.is_for_device else LINK_LIFETIMES[purpose]
+    )
+    session.add(link)
+    session.flush()
+    reason = "another device" if link.is_for_device else purpose.value
     record(session, user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=reason)
     return secret
 
@@ -111,12 +104,12 @@ def create_device_link(session: Session, signed_in: sessions.SignedIn, audit: Au
     """
     if not signed_in.in_sudo_mode or signed_in.is_from_device_link:
         raise SudoRequired
-    user = members.lock_member(session, signed_in.member.id)
-    members.delete_device_links(session, user.id)
+    user = accounts.lock_member(session, signed_in.member.id)
+    accounts.delete_device_links(session, user.id)
     return create_link(session, user, LinkPurpose.SIGN_IN, issuer_id=user.id, audit=audit)
 
 
-def delete_unused_links(session: Session, user: members.Member) -> None:
+def delete_unused_links(session: Session, user: Member) -> None:
     """Delete all of a member's unused links."""
     session.execute(delete(SignInLink).filter_by(member_id=user.id, used_at=None))
 
@@ -127,47 +120,41 @@ def is_recovery_link(session: Session, secret: str) -> bool:
     return bool(session.scalar(query) == LinkPurpose.RECOVERY)
 
 
-def _is_device_link(session: Session, secret: str) -> bool:
-    query = select(SignInLink.purpose).filter_by(
-        link_hash=hash_secret(secret), issuer_id=SignInLink.member_id
-    )
-    return bool(session.scalar(query) == LinkPurpose.SIGN_IN)
+def _find_link(session: Session, secret: str) -> SignInLink | None:
+    query = select(SignInLink).options(joinedload(SignInLink.member).joinedload(Member.tenant))
+    return session.scalar(query.where(SignInLink.link_hash == hash_secret(secret)))
 
 
-def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
-    query = select(SignInLink.issuer_id).filter_by(link_hash=hash_secret(secret))
-    has_issuer = session.scalar(query) is not None
-    return sessions.LoginMethod.CONSOLE_LINK if has_issuer else sessions.LoginMethod.LINK
-
-
-def inspect_link(session: Session, secret: str) -> members.Member | LinkRejected:
-    """Return the member that a link would sign in, without consuming the link."""
-    row = session.execute(
-        members.select_members(SignInLink.used_at, SignInLink.expires_at, SignInLink.issuer_id)
-        .join(SignInLink, SignInLink.member_id == Member.member_id)
-        .where(SignInLink.link_hash == hash_secret(secret))
-    ).one_or_none()
-    if row is None:
-        return LinkRejected(LinkRejectionReason.UNKNOWN)
-    user = members.MEMBERS.build(row)
-    if row.issuer_id is not None and not sessions.accepts_method(
-        session, sessions.LoginMethod.CONSOLE_LINK
-    ):
-        return LinkRejected(LinkRejectionReason.NEEDS_PROVIDER, user)
-    reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
-    if reason is None and row.issuer_id is not None and not _is_device_link(session, secret):
-        issuer = members.get_member(session, row.issuer_id)
+def _find_rejection_reason(session: Session, link: SignInLink) -> LinkRejectionReason | None:
+    if not sessions.accepts_method(session, link.method):
+        return LinkRejectionReason.NEEDS_PROVIDER
+    if link.used_at is not None:
+        return LinkRejectionReason.SPENT
+    if link.expires_at <= database_now(session):
+        return LinkRejectionReason.EXPIRED
+    if link.member.is_locked_out:
+        return LinkRejectionReason.DISABLED
+    if link.issuer_id is not None and not link.is_for_device:
+        issuer = accounts.get_member(session, link.issuer_id)
         if issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN:
-            reason = LinkRejectionReason.EXPIRED
-    return user if reason is None else LinkRejected(reason, user)
+            return LinkRejectionReason.EXPIRED
+    return None
 
 
-def consume_link(session: Session, secret: str) -> members.Member | LinkRejected:
+def inspect_link(session: Session, secret: str) -> Member | LinkRejected:
+    """Return the member that a link would sign in, without consuming the link."""
+    if (link := _find_link(session, secret)) is None:
+        return LinkRejected(LinkRejectionReason.UNKNOWN)
+    reason = _find_rejection_reason(session, link)
+    return link.member if reason is None else LinkRejected(reason, link.member)
+
+
+def consume_link(session: Session, secret: str) -> Member | LinkRejected:
     """Consume a link and activate its member. Only one concurrent caller succeeds."""
     result = inspect_link(session, secret)
     if isinstance(result, LinkRejected):
         return result
-    members.lock_member(session, result.id)
+    accounts.lock_member(session, result.id)
     consumed = change_rows(
         session,
         update(SignInLink)
@@ -176,19 +163,9 @@ def consume_link(session: Session, secret: str) -> members.Member | LinkRejected
     )
     if not consumed:
         return LinkRejected(LinkRejectionReason.SPENT, result)
-    if not members.mark_signed_in(session, result):
+    if not accounts.mark_signed_in(session, result):
         return LinkRejected(LinkRejectionReason.DISABLED, result)
     return result
-
-
-def _find_rejection_reason(
-    user: members.Member, used_at: datetime | None, expires_at: datetime, now: datetime
-) -> LinkRejectionReason | None:
-    if used_at is not None:
-        return LinkRejectionReason.SPENT
-    if expires_at <= now:
-        return LinkRejectionReason.EXPIRED
-    return LinkRejectionReason.DISABLED if user.is_locked_out else None
 
 
 _AUDIT_REASONS = {
@@ -220,19 +197,19 @@ def sign_in_by_link(
         _record_rejection(session, user, audit)
         return user
     sessions.end_session(session, replaces, audit=audit)
-    member_audit = replace(audit, actor=user.actor)
-    if is_recovery_link(session, secret):
+    member_audit = replace(audit, actor=Actor.from_member(user))
+    link = not_null(_find_link(session, secret))
+    if link.purpose is LinkPurpose.RECOVERY:
         delete_unused_links(session, user)
         remove_all_passkeys(session, user, audit=member_audit)
         sessions.revoke_all_sessions(session, user, audit=member_audit)
-    method = _load_method(session, secret)
     # Another device gets half of the usual time in sudo mode, so that it can add a passkey.
     half = context(session).session_timeouts.sudo / 2
-    ago = half if _is_device_link(session, secret) else timedelta(0)
+    ago = half if link.is_for_device else timedelta(0)
     return sessions.begin_session(
         session,
         user,
-        method=method,
+        method=link.method,
         authenticated_ago=ago,
         user_agent=user_agent,
         audit=member_audit,
@@ -247,18 +224,19 @@ def reauthenticate_by_link(
     Another member's link, a recovery link or a device link is rejected without being consumed.
     """
     result = inspect_link(session, secret)
-    if isinstance(result, members.Member):
-        fits = result.id == signed_in.member.id and not (
-            is_recovery_link(session, secret) or _is_device_link(session, secret)
-        )
+    if isinstance(result, Member):
+        fits = result.id == signed_in.member.id and _can_confirm(_find_link(session, secret))
         unknown = LinkRejected(LinkRejectionReason.UNKNOWN, result)
         result = consume_link(session, secret) if fits else unknown
     if isinstance(result, LinkRejected):
         _record_rejection(session, result, audit)
         return result
-    return sessions.enter_sudo_mode(
-        session, signed_in, method=_load_method(session, secret), audit=audit
-    )
+    method = not_null(_find_link(session, secret)).method
+    return sessions.enter_sudo_mode(session, signed_in, method=method, audit=audit)
+
+
+def _can_confirm(link: SignInLink | None) -> bool:
+    return link is not None and link.purpose is not LinkPurpose.RECOVERY and not link.is_for_device
 
 
 def _record_rejection(session: Session, rejection: LinkRejected, audit: AuditContext) -> None:

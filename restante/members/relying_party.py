@@ -20,18 +20,19 @@ from sqlalchemy.orm import Session
 from webauthn import helpers
 from webauthn.helpers import structs
 
-from restante.accounts.members import Member, get_member, lock_member, mark_signed_in
 from restante.audit.entries import Action, AuditContext
-from restante.auth.login import passkeys, sessions
-from restante.auth.login.passkey_challenges import (
+from restante.auth.rate_limits import limit_sign_in_guesses
+from restante.errors import NotFound
+from restante.members import passkeys, sessions
+from restante.members.accounts import get_member, lock_member, mark_signed_in
+from restante.members.passkey_challenges import (
     CHALLENGE_LIFETIME,
     Ceremony,
     Challenges,
     mark_used,
 )
-from restante.auth.login.passkeys import MAX_PASSKEYS, Credential, Passkey
-from restante.auth.rate_limits import limit_sign_in_guesses
-from restante.errors import NotFound
+from restante.members.passkeys import MAX_PASSKEYS
+from restante.models.members import LoginMethod, Member, Passkey
 from restante.permissions.roles import SudoRequired
 
 MAX_CREDENTIAL_ID_BYTES = 1_023
@@ -89,7 +90,7 @@ class RelyingParty:
     def list_usable(self, session: Session, owner: Member) -> list[Passkey]:
         """Return the member's passkeys that were created for the current host name."""
         stored = passkeys.list_passkeys(session, owner)
-        return [passkey for passkey in stored if passkey.credential.rp_id == self.id]
+        return [passkey for passkey in stored if passkey.rp_id == self.id]
 
     def start_registration(self, session: Session, owner: Member, cookie: str) -> dict[str, Any]:
         """Return the options for `navigator.credentials.create()`, with bytes in base64url."""
@@ -151,10 +152,10 @@ class RelyingParty:
         if sessions.resume_session(session, response.cookie, extend=False) is None:
             raise NotFound
         try:
-            credential = self._verify_registration(session, owner, response)
+            passkey = self._verify_registration(session, owner, response)
         except _Rejected as rejected:
             return _record_rejection(session, Action.PASSKEY_CREATE, rejected.failure, owner, audit)
-        passkeys.add_passkey(session, owner, credential, name=name, audit=audit)
+        passkeys.add_passkey(session, owner, passkey, name=name, audit=audit)
         return None
 
     def sign_in(
@@ -179,7 +180,7 @@ class RelyingParty:
         mark_signed_in(session, owner)
         sessions.end_session(session, replaces, audit=audit)
         return sessions.begin_session(
-            session, owner, method=sessions.LoginMethod.PASSKEY, user_agent=user_agent, audit=audit
+            session, owner, method=LoginMethod.PASSKEY, user_agent=user_agent, audit=audit
         )
 
     def reauthenticate(
@@ -197,13 +198,11 @@ class RelyingParty:
             return _record_rejection(
                 session, Action.SIGNIN_REFUSE, rejected.failure, signed_in.member, audit
             )
-        return sessions.enter_sudo_mode(
-            session, signed_in, method=sessions.LoginMethod.PASSKEY, audit=audit
-        )
+        return sessions.enter_sudo_mode(session, signed_in, method=LoginMethod.PASSKEY, audit=audit)
 
     def _verify_registration(
         self, session: Session, owner: Member, response: PasskeyResponse
-    ) -> Credential:
+    ) -> Passkey:
         try:
             parsed = helpers.parse_registration_credential_json(response.credential)
             challenge = _read_challenge(parsed.response.client_data_json)
@@ -232,7 +231,12 @@ class RelyingParty:
         if len(passkeys.list_passkeys(session, owner)) >= MAX_PASSKEYS:
             raise _Rejected(PasskeyFailure.TOO_MANY)
         mark_used(session, challenge)
-        return Credential(self.id, verified.credential_id, public_key, verified.sign_count)
+        return Passkey(
+            rp_id=self.id,
+            credential_id=verified.credential_id,
+            public_key=public_key,
+            sign_count=verified.sign_count,
+        )
 
     def _authenticate(
         self, session: Session, response: PasskeyResponse, expected: Member | None
@@ -247,17 +251,17 @@ class RelyingParty:
         if not self._challenges.is_open(session, challenge, ceremony, response.cookie):
             raise _Rejected(PasskeyFailure.CHALLENGE)
         passkey = passkeys.find_passkey(session, parsed.raw_id)
-        if passkey is None or passkey.credential.rp_id != self.id:
+        if passkey is None or passkey.rp_id != self.id:
             raise _Rejected(PasskeyFailure.UNKNOWN)
         if expected is not None and passkey.member_id != expected.id:
             raise _Rejected(PasskeyFailure.OTHER_MEMBER)
         # An authenticator may omit the user handle only if the request listed the credentials.
         handle = parsed.response.user_handle or (expected and expected.id)
-        sign_count = self._verify_signature(parsed, challenge, passkey.credential)
+        sign_count = self._verify_signature(parsed, challenge, passkey)
         if sign_count is None or handle != passkey.member_id:
             raise _Rejected(PasskeyFailure.INVALID, get_member(session, passkey.member_id))
         owner = lock_member(session, passkey.member_id)
-        if passkey.credential.sign_count and sign_count <= passkey.credential.sign_count:
+        if passkey.sign_count and sign_count <= passkey.sign_count:
             raise _Rejected(PasskeyFailure.COUNTER, owner)
         if owner.is_locked_out:
             raise _Rejected(PasskeyFailure.LOCKED_OUT, owner)
@@ -266,7 +270,7 @@ class RelyingParty:
         return owner
 
     def _verify_signature(
-        self, parsed: structs.AuthenticationCredential, challenge: bytes, credential: Credential
+        self, parsed: structs.AuthenticationCredential, challenge: bytes, passkey: Passkey
     ) -> int | None:
         """Return the assertion's signature counter, or None if the assertion is invalid."""
         try:
@@ -275,7 +279,7 @@ class RelyingParty:
                 expected_challenge=challenge,
                 expected_rp_id=self.id,
                 expected_origin=self.origin,
-                credential_public_key=credential.public_key,
+                credential_public_key=passkey.public_key,
                 # The library would compare counters before the signature, so a forged response
                 # could report a cloned passkey. The caller compares them afterwards.
                 credential_current_sign_count=0,
@@ -288,7 +292,7 @@ class RelyingParty:
         self, session: Session, owner: Member
     ) -> list[structs.PublicKeyCredentialDescriptor]:
         return [
-            structs.PublicKeyCredentialDescriptor(id=passkey.credential.id)
+            structs.PublicKeyCredentialDescriptor(id=passkey.credential_id)
             for passkey in self.list_usable(session, owner)
         ]
 

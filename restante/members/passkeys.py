@@ -1,0 +1,117 @@
+"""Store, list, rename and remove the passkeys (WebAuthn credentials) of members.
+
+A passkey belongs to one member, and so to one tenant. Email addresses are not verified, so
+members with the same address in other tenants never share it. `relying_party.py` verifies what
+browsers send.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+from sqlalchemy import delete, select, update
+from sqlalchemy.orm import Session
+
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext
+from restante.errors import NotFound, ValidationFailed
+from restante.ids import Prefix, decode_id, new_id
+from restante.models.members import Member, Passkey
+from restante.storage.clock import database_now
+from restante.storage.loading import change_rows
+from restante.storage.transaction import RetryTransaction, retry_on_duplicate
+
+MAX_PASSKEYS = 20
+"""The number of passkeys that one member can have."""
+MAX_NAME_LENGTH = 64
+
+
+def check_passkey_name(text: str) -> str:
+    """Return the name without surrounding spaces, or raise ValidationFailed."""
+    name = text.strip()
+    if not 1 <= len(name) <= MAX_NAME_LENGTH or not name.isprintable():
+        raise ValidationFailed.at("/name", f"must be 1 to {MAX_NAME_LENGTH} printable characters")
+    return name
+
+
+def list_passkeys(session: Session, owner: Member) -> list[Passkey]:
+    """Return a member's passkeys for all host names, oldest first."""
+    query = select(Passkey).where(Passkey.member_id == owner.id).order_by(Passkey.passkey_id)
+    return list(session.scalars(query))
+
+
+def find_passkey(session: Session, credential_id: bytes) -> Passkey | None:
+    """Return the passkey with an authenticator's credential id, or None."""
+    return session.scalar(select(Passkey).where(Passkey.credential_hash == _hash(credential_id)))
+
+
+def add_passkey(
+    session: Session, owner: Member, passkey: Passkey, *, name: str, audit: AuditContext
+) -> None:
+    """Store a verified credential. The caller has checked the name, and that the id is new."""
+    passkey.passkey_id, passkey.member_id, passkey.name = new_id(), owner.id, name
+    passkey.credential_hash = _hash(passkey.credential_id)
+    passkey.created_at = database_now(session)
+    session.add(passkey)
+    with retry_on_duplicate():
+        session.flush()
+    _record_change(session, Action.PASSKEY_CREATE, owner, passkey, audit)
+
+
+def record_use(session: Session, used: Passkey, sign_count: int) -> None:
+    """Save the time and the new counter. Retry the transaction if the passkey has changed."""
+    result = change_rows(
+        session,
+        update(Passkey)
+        .filter_by(passkey_id=used.id, sign_count=used.sign_count)
+        .values(sign_count=sign_count, used_at=database_now(session)),
+    )
+    if not result:
+        raise RetryTransaction
+
+
+def rename_passkey(
+    session: Session, owner: Member, public_id: str, name: str, *, audit: AuditContext
+) -> None:
+    """Rename one of a member's passkeys. Raises NotFound or ValidationFailed."""
+    found, name = _get(session, owner, public_id), check_passkey_name(name)
+    if name != found.name:
+        found.name = name
+        session.flush()
+        _record_change(session, Action.PASSKEY_RENAME, owner, found, audit)
+
+
+def remove_passkey(session: Session, owner: Member, public_id: str, *, audit: AuditContext) -> None:
+    """Remove one of a member's passkeys. Raises NotFound."""
+    _remove(session, owner, _get(session, owner, public_id), audit)
+
+
+def remove_all_passkeys(session: Session, owner: Member, *, audit: AuditContext) -> None:
+    """Remove all of a member's passkeys."""
+    for found in list_passkeys(session, owner):
+        _remove(session, owner, found, audit)
+
+
+def _remove(session: Session, owner: Member, found: Passkey, audit: AuditContext) -> None:
+    result = change_rows(session, delete(Passkey).where(Passkey.passkey_id == found.id))
+    if result:
+        _record_change(session, Action.PASSKEY_REMOVE, owner, found, audit)
+
+
+def _get(session: Session, owner: Member, public_id: str) -> Passkey:
+    passkey_id = decode_id(Prefix.PASSKEY, public_id)
+    for found in list_passkeys(session, owner):
+        if found.id == passkey_id:
+            return found
+    raise NotFound
+
+
+def _record_change(
+    session: Session, action: Action, owner: Member, passkey: Passkey, audit: AuditContext
+) -> None:
+    reason = f"{passkey.name} ({passkey.public_id})"
+    record(session, owner.tenant_id, audit, action, owner.public_id, reason=reason)
+
+
+def _hash(credential_id: bytes) -> bytes:
+    return hashlib.sha256(credential_id).digest()
