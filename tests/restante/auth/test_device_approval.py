@@ -78,7 +78,7 @@ def test_decision_is_final_and_idempotent(
         found = database.run(lambda s, v=verb: v(s, operator, user_code=code, audit=FROM))
         assert found is not None
         assert (found.decided, found.agent_name) == (Decision.APPROVED, "dock")
-        assert found.granted_scopes == "granted"
+        assert found.authorization.granted_scopes == "granted"
     assert database.run(lambda s: deny(s, colleague, user_code=code, audit=FROM)) is None
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
     audited = [(e.action, e.outcome) for e in entries if e.action.startswith("device")]

@@ -209,7 +209,7 @@ def test_members_are_paged_by_email_within_the_tenant(
     admin = administrator(tenant_admin, sudo=False)
     first = database.run(lambda s: list_members(s, admin, limit=3))
     rest = database.run(lambda s: list_members(s, admin, limit=3, token=first.next_token))
-    emails = [item.member.email for item in (*first.items, *rest.items)]
+    emails = [member.email for member, _ in (*first.items, *rest.items)]
     assert emails == ["a@example.com", "b@example.com", "boss@example.com", "c@example.com"]
     rival = administrator(foreign)
     with pytest.raises(PageTokenInvalid):
@@ -250,10 +250,10 @@ def test_platform_admins_are_listed_separately(
         active(database, None, f"{name}@example.com", Role.PLATFORM_ADMIN) for name in ("a", "b")
     ]
     first = database.run(lambda s: list_platform_admins(s, limit=1))
-    assert [item.member.id for item in first.items] == [above[0].id]
+    assert [member.id for member, _ in first.items] == [above[0].id]
     token = first.next_token
     rest = database.run(lambda s: list_platform_admins(s, limit=1, token=token))
-    assert [item.member.id for item in rest.items] == [above[1].id]
+    assert [member.id for member, _ in rest.items] == [above[1].id]
     assert rest.next_token is None
     with pytest.raises(PageTokenInvalid):
         database.run(lambda s: list_members(s, administrator(member), limit=1, token=token))
