@@ -28,12 +28,9 @@ from restante.accounts.origins import AllowedOrigins
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.authenticator import Authenticator
 from restante.auth.denials import DenialRecorder
-from restante.auth.login.oidc_client import OidcProvider
-from restante.auth.login.oidc_flow import OidcFlow
-from restante.auth.login.relying_party import RelyingParty
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
-from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
+from restante.auth.server_keys import ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
 from restante.callbacks.challenger import Challenger
@@ -50,7 +47,11 @@ from restante.egress.connection import (
 from restante.inbox.publishing.presence import PresenceCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
+from restante.members.oidc_client import OidcProvider
+from restante.members.oidc_flow import OidcFlow
+from restante.members.relying_party import RelyingParty
 from restante.models import Model
+from restante.models.auth import KeyPurpose
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.waiting import WaitingRequests
@@ -265,8 +266,8 @@ def _install_console_extensions(app: Flask) -> None:
     # Console sessions are database rows. Without a cookie name, Flask-Login ignores a
     # `remember_token` cookie that another application on the same host may have set.
     app.config.update(REMEMBER_COOKIE_NAME=None, SESSION_PROTECTION=None)
-    # `init_app` would also add a hook for that cookie to every response, including the API's.
-    app.login_manager = login_manager  # type: ignore[attr-defined]  # Flask-Login looks for it here.
+    login_manager.init_app(app, add_context_processor=False)
+    # Unlike a context variable, a global is also visible in imported macros.
     app.jinja_env.globals["current_user"] = current_user
     htmx.init_app(app)
 

@@ -12,13 +12,10 @@ from enum import StrEnum
 from sqlalchemy import Select, and_, or_, select
 from sqlalchemy.orm import Session, joinedload
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.errors import CallbackConflict
 from restante.ids import Prefix, parse_id
-from restante.models.callbacks import (
-    Callback,
-    CallbackStatus,
-)
+from restante.models.callbacks import Callback, CallbackStatus
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.storage.loading import count_rows, get_or_raise

@@ -9,7 +9,7 @@ from datetime import datetime
 from sqlalchemy import func, or_, select
 from sqlalchemy.orm import Session
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.coordination.rooms import select_rooms
 from restante.models.coordination import Room, RoomMember, RoomPost
 from restante.permissions.roles import Permission

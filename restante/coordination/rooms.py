@@ -16,8 +16,9 @@ from restante.errors import NotFound, ValidationFailed
 from restante.ids import new_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
+from restante.models.accounts import PrincipalKind
 from restante.models.coordination import Room, RoomMember, RoomPost
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows, fetch_one, get_or_raise, insert_many

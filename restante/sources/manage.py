@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session, joinedload, selectinload, with_expression
 
 from restante import errors
 from restante.accounts import caps
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.accounts.names import check_name
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action

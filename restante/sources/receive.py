@@ -30,8 +30,9 @@ from restante.inbox.publishing.idempotency import (
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
+from restante.models.accounts import PrincipalKind
 from restante.models.sources import STALE_DETAIL, Outcome, Scheme, Source
-from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.sources import loops
 from restante.sources.body import DeliveryBody

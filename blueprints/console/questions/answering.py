@@ -21,6 +21,7 @@ from blueprints.console.common.user import current_user
 from blueprints.console.questions import proposals
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
+from restante.models.questions import Answer
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
 from restante.reporting.event_detail import find_pull_request_url
@@ -76,7 +77,7 @@ def answer(session: Session, event_id: str) -> Response:
 def next_question(session: Session) -> Response:
     """Redirect to the oldest open question, or to the list if there is none."""
     person = current_user.member
-    queue = listing.find_queue(session, person, listing.list_inboxes(session, person))
+    queue = listing.list_queue(session, person, listing.list_inboxes(session, person))
     if sent := _load_sent_answer(session):
         action = {"accept": "accepted", "decline": "declined"}.get(sent.decision, "answered")
         edit = " with an edited proposal" if sent.decision == "edit" else ""
@@ -119,10 +120,10 @@ def _load_question(session: Session, event_id: str) -> answering.Question:
     return answering.read_question(session, current_user.member, decode_id(Prefix.EVENT, event_id))
 
 
-def _load_sent_answer(session: Session) -> answering.RecordedAnswer | None:
+def _load_sent_answer(session: Session) -> Answer | None:
     """Return the answer that the `answered` parameter names, if the member gave it."""
     event_id = decode_id(Prefix.EVENT, request.args.get("answered", ""))
-    sent = None if event_id is None else answering.load_answer(session, event_id)
+    sent = None if event_id is None else answering.find_answer(session, event_id)
     return sent if sent is not None and sent.member_id == current_user.member.id else None
 
 

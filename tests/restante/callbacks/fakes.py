@@ -9,10 +9,9 @@ from typing import Any
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
-from restante import models
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.auth.server_keys import KeyPurpose, ServerKeys
+from restante.auth.server_keys import ServerKeys
 from restante.callbacks.approval import apply_decision
 from restante.callbacks.callbacks import CallbackTransition, lock_callback
 from restante.callbacks.challenger import Challenger
@@ -22,8 +21,9 @@ from restante.callbacks.scheduler import Capacity, DeliveryPermissions
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.policy import Policy
+from restante.models.auth import KeyPurpose
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackMode
-from restante.permissions.roles import Role
+from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox
@@ -95,9 +95,7 @@ class Hooks:
 
     def row(self, one: Callback) -> Any:
         """Return the callback's database row."""
-        found = select(models.callbacks.Callback.__table__).where(
-            models.callbacks.Callback.callback_id == one.id
-        )
+        found = select(Callback.__table__).where(Callback.callback_id == one.id)
         return self.database.run(lambda s: s.execute(found).one())
 
     def attempts(self, one: Callback) -> list[tuple[str, int | None]]:
@@ -112,9 +110,7 @@ class Hooks:
 
     def make_due(self, one: Callback) -> None:
         """End the callback's backoff."""
-        statement = update(models.callbacks.Callback).where(
-            models.callbacks.Callback.callback_id == one.id
-        )
+        statement = update(Callback).where(Callback.callback_id == one.id)
         row = self.row(one)
         self.database.run(lambda s: s.execute(statement.values(due_at=row.created_at)))
 

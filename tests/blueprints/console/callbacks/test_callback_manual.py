@@ -129,8 +129,9 @@ def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
     assert "Retry now" in setup.admin.page.buttons()
 
     setup.respond_with(204)
-    locations = [setup.does(callback_id, "retry").headers["Location"] for _ in range(2)]
-    assert [location.partition("=")[2] for location in locations] == ["retrying", "not-waiting"]
+    for message in ("The retry has started.", "No delivery is waiting for a retry."):
+        setup.does(callback_id, "retry")
+        assert message in setup.admin.follow().text
     assert run_relay_once(setup.outside) == 1
     assert setup.agent.get(f"A/inbox/{event_id}").json["status"] == "completed"
     assert actions(setup.world).count(("callback.retry", "done")) == 1

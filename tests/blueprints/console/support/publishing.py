@@ -6,10 +6,10 @@ from typing import Any
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.members import AdminCaller
+from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
+from restante.models.members import Role
 from restante.models.sources import Scheme
-from restante.permissions.roles import Role
 from restante.sources.manage import create_source
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World

@@ -7,25 +7,20 @@ from typing import Any
 
 import pytest
 
-from restante.accounts.members import (
-    AdminCaller,
-    Member,
-    MemberStatus,
-    create_member,
-    get_member,
-)
+from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import create_tenant
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.audit.listing import list_entries
-from restante.auth.login.links import (
-    LinkPurpose,
+from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
+from restante.members.accounts import create_member, get_member
+from restante.members.links import (
     LinkRejected,
     LinkRejectionReason,
     consume_link,
     create_link,
     inspect_link,
 )
-from restante.auth.login.members import (
+from restante.members.manage import (
     LastAdmin,
     disable_member,
     enable_member,
@@ -39,9 +34,9 @@ from restante.auth.login.members import (
     reinvite_member,
     set_member_role,
 )
-from restante.auth.login.sessions import LoginMethod, begin_session, resume_session
-from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
-from restante.permissions.roles import PermissionDenied, Role, SudoRequired
+from restante.members.sessions import begin_session, resume_session
+from restante.models.members import LinkPurpose, LoginMethod, Member, MemberStatus, Role
+from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.storage.transaction import Database
 
 CHANGES = (reinvite_member, disable_member, enable_member, end_member_sessions)
@@ -214,7 +209,7 @@ def test_members_are_paged_by_email_within_the_tenant(
     admin = administrator(tenant_admin, sudo=False)
     first = database.run(lambda s: list_members(s, admin, limit=3))
     rest = database.run(lambda s: list_members(s, admin, limit=3, token=first.next_token))
-    emails = [item.member.email for item in (*first.items, *rest.items)]
+    emails = [member.email for member, _ in (*first.items, *rest.items)]
     assert emails == ["a@example.com", "b@example.com", "boss@example.com", "c@example.com"]
     rival = administrator(foreign)
     with pytest.raises(PageTokenInvalid):
@@ -255,10 +250,10 @@ def test_platform_admins_are_listed_separately(
         active(database, None, f"{name}@example.com", Role.PLATFORM_ADMIN) for name in ("a", "b")
     ]
     first = database.run(lambda s: list_platform_admins(s, limit=1))
-    assert [item.member.id for item in first.items] == [above[0].id]
+    assert [member.id for member, _ in first.items] == [above[0].id]
     token = first.next_token
     rest = database.run(lambda s: list_platform_admins(s, limit=1, token=token))
-    assert [item.member.id for item in rest.items] == [above[1].id]
+    assert [member.id for member, _ in rest.items] == [above[1].id]
     assert rest.next_token is None
     with pytest.raises(PageTokenInvalid):
         database.run(lambda s: list_members(s, administrator(member), limit=1, token=token))
