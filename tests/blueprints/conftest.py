@@ -70,6 +70,6 @@ def fake_receiver(world: World) -> FakeReceiver:
 
 
 @pytest.fixture
-def webhook_agent(world: World) -> Caller:
+def callback_agent(world: World) -> Caller:
     """An agent that may register callbacks in main."""
     return world.agent("acme", "hooked", verbs("main", "read", "claim", "callback"))

@@ -26,13 +26,13 @@ def count_after_two_years(world: World, *tables: Table) -> list[int]:
 
 
 def test_webhooks_and_signing_keys_of_a_removed_agent_are_pruned(
-    world: World, admin: Caller, fake_receiver: FakeReceiver, webhook_agent: Caller
+    world: World, admin: Caller, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     other = world.agent("acme", "other", verbs("main", "read", "claim", "callback"))
-    for agent in (webhook_agent, other):
+    for agent in (callback_agent, other):
         registered(agent)
         assert agent.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
-    step(admin, webhook_agent, "remove")
+    step(admin, callback_agent, "remove")
     assert count_after_two_years(
         world, Callback.__table__, CallbackSecret.__table__, SigningKey.__table__
     ) == [1, 1, 1]

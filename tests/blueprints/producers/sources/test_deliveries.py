@@ -125,10 +125,10 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
 
 
 def test_event_is_forwarded_to_an_agents_webhook(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
-    decided(world.service("acme", "boss", ALL_TENANT), registered(webhook_agent), "approve")
-    sender = create_sender(world, recipients=[webhook_agent.id])
+    decided(world.service("acme", "boss", ALL_TENANT), registered(callback_agent), "approve")
+    sender = create_sender(world, recipients=[callback_agent.id])
     sender.deliver(UNUSUAL)
     fake_receiver.receiver.answering = lambda _: http(b"")
     assert run_relay_once(fake_receiver) == 1
