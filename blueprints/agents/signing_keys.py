@@ -42,7 +42,7 @@ class CreateSigningKeyRequest(RequestModel):
 class CreateSigningKeyResponse(ResponseModel):
     """The new signing key."""
 
-    key_id: str = Field(description="The value for the signature's `keyid` parameter.")
+    key_id: PublicId = Field(description="The value for the signature's `keyid` parameter.")
     algorithm: _Algorithm
     expires_at: UtcTimestamp | None = Field(
         description="When a shared secret expires. Null for a public key."

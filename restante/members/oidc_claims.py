@@ -70,7 +70,7 @@ def needs_userinfo(config: OidcConfig, token: Claims) -> bool:
     if config.groups and not _is_omitted(token, config.groups.claim):
         wanted.append(config.groups.claim)
     has_email = _find_email(config, [token]) is not None
-    return not has_email or any(_find_claim(token, name) is None for name in wanted)
+    return not has_email or any(_read_claim(token, name) is None for name in wanted)
 
 
 def parse_identity(config: OidcConfig, token: Claims, userinfo: Claims) -> OidcIdentity:
@@ -108,7 +108,7 @@ def parse_identity(config: OidcConfig, token: Claims, userinfo: Claims) -> OidcI
 
 
 def _find_email(config: OidcConfig, sources: Sequence[Claims]) -> str | None:
-    values = (_find_claim(claims, name) for claims in sources for name in config.email_claims)
+    values = (_read_claim(claims, name) for claims in sources for name in config.email_claims)
     return next((value for value in values if value and isinstance(value, str)), None)
 
 
@@ -123,19 +123,19 @@ def _fold(text: str) -> bytes:
 
 def _read_values(sources: Sequence[Claims], name: str) -> frozenset[str]:
     """Return the strings in a claim, which may be one string or a list."""
-    found = (_find_claim(claims, name) for claims in sources)
+    found = (_read_claim(claims, name) for claims in sources)
     value = next((value for value in found if value is not None), None)
     values = value if isinstance(value, list) else [value]
     return frozenset(item for item in values if isinstance(item, str))
 
 
-def _find_claim(claims: Claims, name: str) -> object:
+def _read_claim(claims: Claims, name: str) -> object:
     """Return a claim, or None. Dots lead into objects, but may also be part of a claim's name."""
     if name in claims:
         return claims[name]
     for key, value in claims.items():
         if isinstance(value, dict) and name.startswith(f"{key}."):
-            found = _find_claim(value, name.removeprefix(f"{key}."))
+            found = _read_claim(value, name.removeprefix(f"{key}."))
             if found is not None:
                 return found
     return None

@@ -62,7 +62,10 @@ def test_every_table_is_a_model() -> None:
 
 
 def test_relationships_never_load_lazily() -> None:
-    assert {each.lazy for mapper in MODELS.values() for each in mapper.relationships} == {"raise"}
+    loaders = {
+        str(r): r.lazy for m in MODELS.values() for r in m.relationships if r.lazy != "raise"
+    }
+    assert loaders == {"Client.presence": "joined"}
 
 
 def test_one_package_writes_each_table() -> None:

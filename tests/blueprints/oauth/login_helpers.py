@@ -31,9 +31,8 @@ TOKENS = RefreshTokens(["k" * 40])
 def make_approver(tenant_id: bytes) -> Member:
     """Return an admin of the tenant, without storing it."""
     return Member(
-        id=new_id(),
+        member_id=new_id(),
         tenant_id=tenant_id,
-        tenant_name="acme",
         email="admin@example.com",
         role=Role.TENANT_ADMIN,
         status=MemberStatus.ACTIVE,

@@ -69,7 +69,7 @@ def test_routing_explains_why_candidates_were_skipped(
     off = world.agent("acme", "off", verbs("main"))
     set_agent(world, off, status="disabled")
     set_agent(world, one, paused=True)
-    set_agent(world, two, capabilities='["build"]')
+    set_agent(world, two, capabilities=["build"])
     created = assign(producer, off, one, two, capability="build")
     reported = created["routing"][0]
     assert reported["chosen"] == two.id

@@ -178,7 +178,8 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(
 
     tokens, own = [begin(staff) for _ in range(3)], begin(tenant_admin)
     member = database.run(lambda s: read_member(s, admin, staff.public_id))
-    assert member.sessions == 3
+    page = database.run(lambda s: list_members(s, admin, limit=10))
+    assert {found.id: sessions for found, sessions in page.items}[staff.id] == 3
     listed = database.run(lambda s: list_member_sessions(s, admin, member))
     newest = listed[0].public_id
     database.run(lambda s: end_member_session(s, admin, staff.public_id, newest))

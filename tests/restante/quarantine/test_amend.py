@@ -82,7 +82,7 @@ def test_amending_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
 def test_caller_cannot_overwrite_values_redacted_for_them(inbox: AgentInbox) -> None:
     ids = poison(inbox, 1)
     ruled = update(Tenant).where(Tenant.tenant_id == inbox.tenant.id)
-    ruled = ruled.values(redacted_paths='["/customer/iban"]')
+    ruled = ruled.values(redacted_paths=["/customer/iban"])
     inbox.run(lambda s: s.execute(ruled))
     member = replace(admin_of(inbox.tenant), role=Role.OPERATOR)
     for verb in (jobs.preview_job, jobs.start_job):

@@ -43,7 +43,7 @@ def list_ids(cli: Cli, *filters: str) -> list[str]:
 def test_show_redacts_audits_and_escapes(cli: Cli, alice: Caller) -> None:
     payload = {"iban": "DE02", "note": "\x1b[2J\x9b", "n": 2**63 - 1}
     event_id = reject(alice, HOSTILE, payload=payload)
-    rule = update(Tenant).values(redacted_paths='["/iban"]')
+    rule = update(Tenant).values(redacted_paths=["/iban"])
     cli.world.state.database.run(lambda session: session.execute(rule))
     assert "DE02" not in cli.run("quarantine list --tenant acme --json").output
     assert cli.list_audited() == []

@@ -285,7 +285,7 @@ def test_disabled_member_and_suspended_tenant_cannot_sign_in(
 def test_stolen_session_cannot_add_or_remove_passkeys(
     world: World, admin: Member, browser: Browser, key: Authenticator
 ) -> None:
-    before = stored(world, admin)
+    before = [(p.id, p.name, p.sign_count, p.used_at) for p in stored(world, admin)]
     world.pass_time(500)
     form = PasskeyForm.open(browser, NEW)
     credential = Authenticator().create(form.fetch_options())
@@ -299,7 +299,7 @@ def test_stolen_session_cannot_add_or_remove_passkeys(
         browser.post(f"/members/{admin.public_id}/recovery", form.fields),
     ):
         assert response.headers["Location"].startswith(CONFIRM)
-    assert stored(world, admin) == before
+    assert [(p.id, p.name, p.sign_count, p.used_at) for p in stored(world, admin)] == before
 
 
 def test_duplicate_oversized_and_surplus_passkeys_are_refused(

@@ -16,8 +16,7 @@ from werkzeug.test import TestResponse
 
 from restante.audit.entries import IN_PROCESS
 from restante.members.passkeys import add_passkey, list_passkeys
-from restante.models.auth import Credential
-from restante.models.members import Member
+from restante.models.members import Member, Passkey
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.world import World
 
@@ -114,7 +113,7 @@ def present(browser: Browser, authenticator: Authenticator, path: str = "/sign-i
 
 def make_passkey(world: World, owner: Member, name: str = "Laptop") -> str:
     """Store a passkey that cannot sign in, and return its ID."""
-    credential = Credential("localhost", os.urandom(32), b"", 0)
+    passkey = Passkey(rp_id="localhost", credential_id=os.urandom(32), public_key=b"", sign_count=0)
     run = world.state.database.run
-    run(lambda s: add_passkey(s, owner, credential, name=name, audit=IN_PROCESS))
+    run(lambda s: add_passkey(s, owner, passkey, name=name, audit=IN_PROCESS))
     return run(lambda s: list_passkeys(s, owner))[-1].public_id
