@@ -11,6 +11,7 @@ from sqlalchemy import update
 
 from restante.members.accounts import create_member
 from restante.members.sessions import begin_session
+from restante.models import members
 from restante.models.members import LoginMethod, Role
 from tests.attacks.http_client import FORM, HttpClient, Response, new_address
 from tests.attacks.target_server import Tenant
@@ -55,7 +56,9 @@ def new_member(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Member:
     """Create a member of the tenant who has just signed in."""
     target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
     who = target_server.run(lambda s: create_member(s, tenant.id, email=email, role=role))
-    target_server.change(update(Member).where(Member.member_id == who.id).values(status="active"))
+    target_server.change(
+        update(members.Member).where(members.Member.member_id == who.id).values(status="active")
+    )
     session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
     return Member(
         who.id, who.public_id, session, target_server.http(new_address()), target_server.issuer
