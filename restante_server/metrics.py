@@ -27,8 +27,8 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from restante.instrumentation import EngineMetric, Measurement
+from restante.models.sources import Outcome
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
-from restante.sources.counts import Outcome
 
 MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
 disable_created_metrics()
@@ -97,7 +97,7 @@ COUNTERS = {
         "callback_attempts_total", "Webhook delivery attempts, by outcome.", "outcome"
     ),
     EngineMetric.SOURCE_DELIVERY: _counter(
-        "source_deliveries_total", "Webhook source deliveries, by outcome.", "outcome"
+        "source_deliveries_total", "Source deliveries, by outcome.", "outcome"
     ),
 }
 for _metric, _values in {

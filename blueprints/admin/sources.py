@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import AliasPath, BaseModel, ConfigDict, Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
@@ -23,11 +23,11 @@ from blueprints.api_common.responses import (
 )
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
+from restante.models.sources import Outcome, Scheme
+from restante.models.sources import Source as SourceModel
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import manage
-from restante.sources.counts import Outcome
-from restante.sources.schemes import Scheme
 from restante.sources.secrets import MAX_SECRET_LENGTH
 from restante_server.extensions import app_state
 
@@ -128,7 +128,7 @@ class UpdateSourceRequest(SourceOptions, _UpdateFields):
 class DeliveryCount(ResponseModel):
     """The deliveries that had one outcome."""
 
-    count: int
+    count: int = Field(validation_alias="deliveries")
     last_at: UtcTimestamp | None
     last_detail: str | None = Field(
         description="The event type of the last delivery, or the error with which it was refused."
@@ -152,7 +152,7 @@ class _SourceFields(ResponseModel):
     source_id: PublicId
     url: str = Field(description="The URL to give to the provider.")
     name: str
-    project: str
+    project: str = Field(validation_alias=AliasPath("project", "slug"))
     recipients: list[str] = Field(description="The IDs of the agents that get the events.")
     scheme: _SchemeName
 
@@ -208,8 +208,8 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
 @router.post(
     "/sources",
     access=any_permission(Permission.SOURCES_WRITE),
-    summary="Create a webhook source",
-    description="Creates a webhook source and returns the `url` to give to the provider. The token also "
+    summary="Create a source",
+    description="Creates a source and returns the `url` to give to the provider. The token also "
     "needs `tenant:events:publish`. Each recipient needs a grant in the project. A name that is "
     "already taken returns 422.",
     examples={"github": {**_SETTINGS_EXAMPLE, "secret": "replace-with-a-long-random-secret"}},
@@ -231,8 +231,8 @@ def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest)
 @router.get(
     "/sources",
     access=any_of(TenantScope.SOURCES_READ),
-    summary="List webhook sources",
-    description="Returns the tenant's webhook sources with their delivery counts, sorted by name.",
+    summary="List sources",
+    description="Returns the tenant's sources with their delivery counts, sorted by name.",
     response_examples={"basic": {"sources": [_SOURCE_EXAMPLE], "next_page_token": None}},
 )
 def list_sources(session: Session, call: ApiRequest, query: ListQuery) -> SourceList:
@@ -244,8 +244,8 @@ def list_sources(session: Session, call: ApiRequest, query: ListQuery) -> Source
 @router.get(
     "/sources/<source_id>",
     access=any_permission(Permission.SOURCES_READ),
-    summary="Get a webhook source",
-    description="Returns a webhook source's settings, and how many deliveries it accepted and refused.",
+    summary="Get a source",
+    description="Returns a source's settings, and how many deliveries it accepted and refused.",
     response_examples={"basic": _SOURCE_EXAMPLE},
 )
 def get_source(session: Session, call: ApiRequest, source_id: str) -> Source:
@@ -256,8 +256,8 @@ def get_source(session: Session, call: ApiRequest, source_id: str) -> Source:
 @router.patch(
     "/sources/<source_id>",
     access=any_permission(Permission.SOURCES_WRITE),
-    summary="Update a webhook source",
-    description="Updates a webhook source. The token also needs `tenant:events:publish`. After a new "
+    summary="Update a source",
+    description="Updates a source. The token also needs `tenant:events:publish`. After a new "
     "`secret`, the old one stays valid for 24 hours, so that you can update the provider without "
     "losing deliveries. If the old secret has leaked, also send `revoke_old_secrets`.",
     examples={
@@ -278,8 +278,8 @@ def update_source(
 @router.delete(
     "/sources/<source_id>",
     access=any_permission(Permission.SOURCES_WRITE),
-    summary="Delete a webhook source",
-    description="Deletes a webhook source with its secrets and counts. Its URL then returns 404. The "
+    summary="Delete a source",
+    description="Deletes a source with its secrets and counts. Its URL then returns 404. The "
     "events that it published stay in their inboxes.",
     response_examples={"deleted": {"source_id": schemas.SOURCE_ID, "status": "deleted"}},
 )
@@ -289,5 +289,5 @@ def delete_source(session: Session, call: ApiRequest, source_id: str) -> Deleted
     return DeletedSource(source_id=source_id, status="deleted")
 
 
-def _describe(source: manage.SourceDetails) -> Source:
+def _describe(source: SourceModel) -> Source:
     return Source.of(source, url=source.build_url(app_state().settings.public_url))

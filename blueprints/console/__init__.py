@@ -18,6 +18,7 @@ from blueprints.console.callbacks import (
 )
 from blueprints.console.callbacks.callback_status import callback_status_label
 from blueprints.console.common import errors, filter_bar, filters, layout, responses
+from blueprints.console.common.flashes import FlashSessionInterface
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
 from blueprints.console.coordination import assignments, rooms
@@ -56,6 +57,7 @@ from blueprints.console.schedules import schedules
 from blueprints.console.sources import source_secrets, sources
 from blueprints.console.tenant import audit, platform, projects, settings
 from restante.inbox.error_text import summarize_error
+from restante.sources.providers import PROVIDERS
 from restante_server.extensions import app_state
 
 __all__ = ["install"]
@@ -118,8 +120,10 @@ def install(app: Flask) -> None:
     app.jinja_env.globals.update(
         sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,
+        providers=PROVIDERS,
         actor_labels=audit.ACTOR_LABELS,
     )
     app.jinja_env.tests["event_id"] = filters.is_event_id
+    app.session_interface = FlashSessionInterface()
     app.register_blueprint(blueprint)
     errors.register_routing_errors(app)

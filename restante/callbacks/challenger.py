@@ -18,29 +18,28 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import AuditContext
 from restante.callbacks import approval, registration
-from restante.callbacks.callbacks import (
-    AddressClass,
-    Callback,
-    CallbackTransition,
-    NetworkCause,
-    Status,
-    VerifiedEndpoint,
-    find_callback,
-    lock_callback,
-)
+from restante.callbacks.callbacks import CallbackTransition, get_callback, lock_callback
 from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
     Challenge,
     ChallengeFailure,
     check_response,
 )
-from restante.callbacks.delivery import DeliveryOutcome, classify_status
+from restante.callbacks.delivery import classify_status
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, check_url
 from restante.errors import ChallengeFailed, IdempotencyInFlight
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
+from restante.models.callbacks import (
+    AddressClass,
+    Callback,
+    CallbackStatus,
+    DeliveryOutcome,
+    NetworkCause,
+    VerifiedEndpoint,
+)
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.semaphore import FairSemaphore, Owner
@@ -55,13 +54,13 @@ MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
 # All network failures share one message, so that a tenant cannot scan the network with challenges.
 _FAILURE_MESSAGES = {
-    ChallengeFailure.UNREACHABLE: "The server could not reach the webhook endpoint. Check its DNS "
+    ChallengeFailure.UNREACHABLE: "The server could not reach the callback endpoint. Check its DNS "
     "records, TLS certificate and firewall.",
-    ChallengeFailure.STATUS: "The webhook endpoint did not return HTTP 200 for the challenge. "
+    ChallengeFailure.STATUS: "The callback endpoint did not return HTTP 200 for the challenge. "
     "Make sure that the endpoint handles callback_challenge requests without redirecting.",
-    ChallengeFailure.BODY: "The webhook endpoint returned an invalid challenge response. Return a "
+    ChallengeFailure.BODY: "The callback endpoint returned an invalid challenge response. Return a "
     "JSON object of at most 4 KiB with a challenge_response string.",
-    ChallengeFailure.SIGNATURE: "The webhook endpoint returned the wrong challenge_response. "
+    ChallengeFailure.SIGNATURE: "The callback endpoint returned the wrong challenge_response. "
     "Return the HMAC-SHA256 of the challenge in lowercase hex, keyed with the newest secret.",
 }
 
@@ -147,7 +146,7 @@ class Challenger:
 
         def begin(session: Session) -> Challenge:
             admin.require(Permission.CALLBACKS_WRITE)
-            hook = find_callback(session, admin.tenant_id, public_id)
+            hook = get_callback(session, admin.tenant_id, public_id)
             return registration.restart_challenge(
                 session, admin.tenant_id, hook.id, self.secrets, agent_id=None
             )
@@ -170,7 +169,7 @@ class Challenger:
         """
 
         def begin(session: Session) -> Challenge | Callback:
-            hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+            hook = get_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
             pending = registration.change(
                 session, agent, hook.id, self.secrets, build_config(hook), audit=audit
             )
@@ -210,7 +209,7 @@ class Challenger:
             return approval.ChallengeResult(
                 ChallengeFailure.UNREACHABLE,
                 note=describe_egress_error(error),
-                cause=NetworkCause.from_error(error),
+                cause=classify_egress_error(error),
             )
         reason = check_response(challenge, response)
         endpoint = (
@@ -248,7 +247,7 @@ class Challenger:
             self.egress.check(url, tenant_id=tenant_id)
         except (EgressRefused, CallFailed) as error:
             log.info(
-                "The webhook URL is not allowed or could not be resolved.",
+                "The callback URL is not allowed or could not be resolved.",
                 extra={"tag": "callback_verdict", "detail": describe_egress_error(error)},
             )
             self.pad_failure_time(started)
@@ -257,12 +256,21 @@ class Challenger:
 
     def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
-        message = "Too many webhook challenges and tests are in progress. Retry in a few seconds."
+        message = "Too many callback challenges and tests are in progress. Retry in a few seconds."
         return self._slots.hold(Owner(tenant_id, member), timeout=0, message=message)
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""
         self.sleep(max(0.0, started + UNREACHABLE_SECONDS - self.clock()))
+
+
+def classify_egress_error(error: EgressRefused | CallFailed) -> NetworkCause:
+    """Return the cause of an egress error."""
+    return (
+        NetworkCause.BLOCKED
+        if isinstance(error, EgressRefused)
+        else NetworkCause(error.cause.value)
+    )
 
 
 def describe_egress_error(error: EgressRefused | CallFailed) -> str:
@@ -292,7 +300,7 @@ def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> Ver
 def _replay_registration(session: Session, agent: Principal, stored_id: str) -> Callback:
     """Return the callback that an earlier request with the same idempotency key created."""
     hook = lock_callback(session, agent.tenant_id, bytes.fromhex(stored_id), agent_id=agent.id)
-    if hook.status is not Status.CHALLENGE_FAILED:
+    if hook.status is not CallbackStatus.CHALLENGE_FAILED:
         return hook
     ends_at = hook.challenge_ends_at
     if ends_at is not None and database_now(session) < ends_at:

@@ -13,12 +13,13 @@ from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import get_client, removed_error, revoke_access, save_client_status
 from restante.audit.entries import Action
 from restante.auth.signatures.signing_keys import revoke_all_keys
-from restante.bulk.jobs import BulkAction, insert_job
+from restante.bulk.jobs import insert_job
 from restante.callbacks.registration import remove_agent_callbacks
 from restante.coordination.offboarding import release_rooms
 from restante.inbox.offboarding import close_inbox
 from restante.lifecycle import RECIPIENT_REMOVED
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
+from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.schedules.offboarding import pause_schedules
 

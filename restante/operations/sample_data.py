@@ -1,6 +1,6 @@
 """Fill the demo with agents whose events wait or have failed, each for a different reason.
 
-The data comes from the real operations. Only the results of webhook challenges are made up, so that
+The data comes from the real operations. Only the results of callback challenges are made up, so that
 no request is sent. All of it is in the demo's own project, because a second project would make the
 quickstart's commands ambiguous.
 """
@@ -18,7 +18,6 @@ from restante.accounts.grants import replace_grants
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.callbacks.approval import ChallengeResult, record_challenge
-from restante.callbacks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
 from restante.callbacks.challenge import ChallengeFailure
 from restante.callbacks.registration import CallbackConfig, register
 from restante.callbacks.secrets import CallbackSecrets
@@ -31,6 +30,7 @@ from restante.inbox.leasing.settle import Ack, Release, settle_one
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.models.accounts import PrincipalKind
+from restante.models.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
 from restante.models.members import Member
 from restante.models.types import not_null
 from restante.notifications.presence import write_presence

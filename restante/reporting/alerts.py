@@ -19,7 +19,6 @@ from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import load_agent
 from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import list_ending_logins
-from restante.bulk.jobs import TriageJob
 from restante.bulk.remaining import list_stopped_jobs
 from restante.callbacks import callbacks
 from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
@@ -32,7 +31,10 @@ from restante.inbox.stuck_events import StuckEvent, list_stuck_events
 from restante.lifecycle import ClaimEnd, Status
 from restante.models.accounts import Client, ClientStatus
 from restante.models.auth import Login
+from restante.models.bulk import BulkJob
+from restante.models.callbacks import Callback, CallbackStatus
 from restante.models.inbox import EventFailure, InboxEvent, InboxOutage, LeaseEntry, TimerEntry
+from restante.models.schedules import Schedule
 from restante.models.stats import Sample
 from restante.models.types import not_null
 from restante.permissions.roles import Permission, role_allows
@@ -43,7 +45,7 @@ from restante.reporting.stats.depths import InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.waits import Wait, WaitReason, list_waits
-from restante.schedules.manage import Schedule, list_self_paused
+from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
@@ -200,12 +202,12 @@ class Alerts:
         stalled: Expired leases in `inboxes` that were not claimed again.
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
-        webhooks: The webhook callbacks that are failing or have failed their challenge.
+        callbacks: The callbacks that are failing or have failed their challenge.
         stopped_jobs: The redrives that their test event stopped, until someone acts on them.
         growth: The growth of those of `inboxes` that are falling behind, by the agent's public id.
         unroutable: The number of assignments that no agent can take.
-        suspended: The suspended webhook callbacks.
-        to_approve: The webhook callbacks that await approval, if the reader may approve them.
+        suspended: The suspended callbacks.
+        to_approve: The callbacks that await approval, if the reader may approve them.
         depths: The depths of all inboxes that have unfinished events.
     """
 
@@ -227,12 +229,12 @@ class Alerts:
     stalled: Sequence[StalledEvents]
     refusing_sources: Sequence[RefusingSource]
     paused_schedules: Sequence[Schedule]
-    webhooks: UnhealthyCallbacks
-    stopped_jobs: Sequence[TriageJob]
+    callbacks: UnhealthyCallbacks
+    stopped_jobs: Sequence[BulkJob]
     growth: Mapping[str, int]
     unroutable: int
-    suspended: Sequence[callbacks.Callback]
-    to_approve: Sequence[callbacks.Callback]
+    suspended: Sequence[Callback]
+    to_approve: Sequence[Callback]
     depths: Sequence[InboxDepth]
 
     @property
@@ -294,12 +296,12 @@ def load_alerts(
         without_access=held(WaitReason.ACCESS),
         refusing_sources=list_refusing_sources(session, admin, limit=MAX_PRODUCERS),
         paused_schedules=list_self_paused(session, admin, limit=MAX_PRODUCERS),
-        webhooks=list_unhealthy(session, admin),
+        callbacks=list_unhealthy(session, admin),
         stopped_jobs=list_stopped_jobs(session, admin, limit=MAX_STOPPED_JOBS),
         growth=find_growing_inboxes(session, overviews),
         unroutable=count_unroutable(session, admin) if unroutable is None else unroutable,
-        suspended=review(status=callbacks.Status.SUSPENDED).items,
-        to_approve=review(status=callbacks.Status.PENDING_APPROVAL).items if can_approve else (),
+        suspended=review(status=CallbackStatus.SUSPENDED).items,
+        to_approve=review(status=CallbackStatus.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,
     )
 

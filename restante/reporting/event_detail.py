@@ -27,8 +27,8 @@ from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
+from restante.models.sources import Scheme
 from restante.permissions.roles import Permission
-from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
 
 
@@ -215,7 +215,7 @@ def load_provider_message(session: Session, admin: AdminCaller, event_id: bytes)
 
 
 def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -> str | None:
-    """Return the URL of the pull request that a webhook source's event is about, if any.
+    """Return the URL of the pull request that a source's event is about, if any.
 
     Like a title, the URL needs no audited read, and any redaction rule withholds it.
     """

@@ -1,4 +1,4 @@
-"""The `restante source` commands, which manage webhook sources.
+"""The `restante source` commands, which manage sources.
 
 No command takes a secret as an argument, because other users can read a process's arguments.
 """
@@ -10,7 +10,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
-from dataclasses import fields
 from typing import Any, BinaryIO
 
 import click
@@ -19,10 +18,10 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import check_name, display_names
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
+from restante.models.sources import Outcome, Scheme, Source
 from restante.sources import manage
 from restante.sources import secrets as source_secrets
-from restante.sources.counts import Outcome
-from restante.sources.schemes import Scheme
+from restante.sources.providers import PROVIDERS
 from restante.storage.clock import format_timestamp
 from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
@@ -40,8 +39,10 @@ TYPE_HELP = (
     "for more. Deliveries of other types are dropped and cannot be redelivered."
 )
 
-_RECORD_FIELDS = ("id", "tenant_id", "created_at", "updated_at")
-_SETTINGS = [field.name for field in fields(manage.Source) if field.name not in _RECORD_FIELDS]
+_RECORD_FIELDS = ("source_id", "tenant_id", "project_id", "created_at", "updated_at")
+_SETTINGS = [
+    column.name for column in Source.__table__.columns if column.name not in _RECORD_FIELDS
+]
 
 source_argument = click.argument("reference", metavar="SOURCE")
 setting_options = base.combine_options(
@@ -141,22 +142,22 @@ def create(
     if_missing: bool,
     **options: Any,
 ) -> None:
-    """Create a webhook source and print its URL.
+    """Create a source and print its URL.
 
     If you give no secret, a random one is printed once. Linear, PagerDuty, Sentry, Slack and Stripe
-    issue their own. Set it later with `restante source set-secret`. Until then, the webhook source
+    issue their own. Set it later with `restante source set-secret`. Until then, the source
     refuses every delivery.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
     if secret is None and provider in source_secrets.CHOSEN_SECRET_SCHEMES:
         secret = generated = source_secrets.generate_secret(provider)
 
-    def find(session: Session) -> manage.SourceDetails | None:
+    def find(session: Session) -> Source | None:
         return manage.find_source_by_name(
             session, get_admin_caller(session, tenant), check_name(name)
         )
 
-    def add(session: Session) -> manage.SourceDetails:
+    def add(session: Session) -> Source:
         admin, settings = get_admin_caller(session, tenant), base.select_given(options)
         return manage.create_source(
             session, admin, _open_secrets(), name=name, scheme=provider, secret=secret, **settings
@@ -164,7 +165,7 @@ def create(
 
     with _explain_refused_recipients():
         found, is_new = find_or_create(find, add, if_missing=if_missing)
-    headline = describe_creation("webhook source", name, found.public_id, is_new=is_new)
+    headline = describe_creation("source", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, created=is_new)
     if is_new and found.types:
         _warn_about_filter(found)
@@ -174,23 +175,23 @@ def create(
 @base.tenant_option
 @base.pagination_options
 def list_tenant_sources(tenant: str, **paging: Any) -> None:
-    """List a tenant's webhook sources, sorted by name. Secrets are never shown."""
+    """List a tenant's sources, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, manage.list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
-    print_page("sources", page.map(_serialize), columns, "webhook sources")
+    print_page("sources", page.map(_serialize), columns, "sources")
 
 
 @source.command("show", examples=["restante source show --tenant acme github"])
 @base.tenant_option
 @source_argument
 def show(tenant: str, reference: str) -> None:
-    """Show a webhook source and its delivery counts.
+    """Show a source and its delivery counts.
 
-    SOURCE is the webhook source's name or ID.
+    SOURCE is the source's name or ID.
     """
 
-    def work(session: Session, admin: AdminCaller) -> tuple[manage.SourceDetails, dict[str, str]]:
-        found = _find_source(session, admin, reference)
+    def work(session: Session, admin: AdminCaller) -> tuple[Source, dict[str, str]]:
+        found = _get_source(session, admin, reference)
         return found, display_names(session, admin.tenant_id, found.recipients)
 
     found, names = run_as_admin(tenant, work)
@@ -221,9 +222,9 @@ def show(tenant: str, reference: str) -> None:
     "--revoke-old-secrets", is_flag=True, help="Stop accepting replaced secrets immediately."
 )
 def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: Any) -> None:
-    """Change a webhook source's settings. Its URL stays the same.
+    """Change a source's settings. Its URL stays the same.
 
-    SOURCE is the webhook source's name or ID. Options that can be repeated replace the whole list.
+    SOURCE is the source's name or ID. Options that can be repeated replace the whole list.
     """
     changes = base.select_given(options)
     if changes["no_supersede"] and "newest_only" in changes:
@@ -240,7 +241,7 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
     if not changes and not revoke_old_secrets:
         raise click.UsageError("Give at least one setting to change, such as --recipient.")
     found = _update(tenant, reference, revoke_old_secrets=revoke_old_secrets, **changes)
-    _print_change(found, f"Updated webhook source {found.name}.", None)
+    _print_change(found, f"Updated source {found.name}.", None)
     if changes.get("types"):
         _warn_about_filter(found)
 
@@ -257,21 +258,21 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
 def rotate_secret(
     tenant: str, reference: str, secret_file: BinaryIO | None, *, revoke_old_secrets: bool
 ) -> None:
-    """Set or replace a webhook source's signing secret.
+    """Set or replace a source's signing secret.
 
-    SOURCE is the webhook source's name or ID. The old secret stays valid for 24 hours.
+    SOURCE is the source's name or ID. The old secret stays valid for 24 hours.
 
     If you give no secret, a random one is printed once. If the provider issues its own, the command
     prompts for it, or reads it from standard input.
     """
-    current = run_as_admin(tenant, _find_source, reference)
+    current = run_as_admin(tenant, _get_source, reference)
     secret, generated = _read_secret(secret_file), None
     if secret is None and current.scheme in source_secrets.CHOSEN_SECRET_SCHEMES:
         secret = generated = source_secrets.generate_secret(current.scheme)
     elif secret is None:
         secret = _read_secret(sys.stdin.buffer)
     found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
-    headline = f"Set the secret of webhook source {found.name}."
+    headline = f"Set the secret of source {found.name}."
     if found.old_secret_expires_at is not None:
         headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
     _print_change(found, headline, generated)
@@ -280,7 +281,7 @@ def rotate_secret(
 set_secret = copy(rotate_secret)
 set_secret.name = "set-secret"
 set_secret.help = (
-    "Set a webhook source's first signing secret.\n\nThis is another name for `rotate-secret`."
+    "Set a source's first signing secret.\n\nThis is another name for `rotate-secret`."
 )
 set_secret.epilog = base.format_examples("restante source set-secret --tenant acme stripe")
 source.add_command(set_secret)
@@ -290,24 +291,24 @@ source.add_command(set_secret)
 @base.tenant_option
 @source_argument
 def delete(tenant: str, reference: str) -> None:
-    """Delete a webhook source. Its URL stops working, and its events are kept.
+    """Delete a source. Its URL stops working, and its events are kept.
 
-    SOURCE is the webhook source's name or ID.
+    SOURCE is the source's name or ID.
     """
 
-    def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
-        found = _find_source(session, admin, reference)
+    def work(session: Session, admin: AdminCaller) -> Source:
+        found = _get_source(session, admin, reference)
         manage.delete_source(session, admin, found.public_id)
         return found
 
     found = run_as_admin(tenant, work)
-    text = f"Deleted webhook source {found.name}. Also delete the webhook at the provider."
+    text = f"Deleted source {found.name}. Also delete the webhook at the provider."
     print_result({"source_id": found.public_id}, text)
 
 
-def _update(tenant: str, reference: str, **changes: Any) -> manage.SourceDetails:
-    def work(session: Session, admin: AdminCaller) -> manage.SourceDetails:
-        source_id = _find_source(session, admin, reference).public_id
+def _update(tenant: str, reference: str, **changes: Any) -> Source:
+    def work(session: Session, admin: AdminCaller) -> Source:
+        source_id = _get_source(session, admin, reference).public_id
         return manage.update_source(session, admin, _open_secrets(), source_id, **changes)
 
     with _explain_refused_recipients():
@@ -328,14 +329,14 @@ def _open_secrets() -> source_secrets.SourceSecrets:
     return source_secrets.SourceSecrets(load_settings().secret_keys)
 
 
-def _find_source(session: Session, admin: AdminCaller, reference: str) -> manage.SourceDetails:
+def _get_source(session: Session, admin: AdminCaller, reference: str) -> Source:
     """Return the source with this name or id, or raise NotFound."""
     with suppress(NotFound):
         return manage.get_source(session, admin, reference)
     if reference.isprintable() and (found := manage.find_source_by_name(session, admin, reference)):
         return found
     raise NotFound(
-        f"No webhook source in this tenant has the ID or name {reference!r}. To list them, run "
+        f"No source in this tenant has the ID or name {reference!r}. To list them, run "
         "`restante source list`."
     )
 
@@ -350,9 +351,7 @@ def _read_secret(file: BinaryIO | None) -> str | None:
     return file.read(8 * source_secrets.MAX_SECRET_LENGTH).decode(errors="surrogateescape").strip()
 
 
-def _print_change(
-    found: manage.SourceDetails, headline: str, generated: str | None, **extra: Any
-) -> None:
+def _print_change(found: Source, headline: str, generated: str | None, **extra: Any) -> None:
     """Print a source after a change, with the secret only if this command generated it."""
     data = _serialize(found) | extra
     lines = [headline, f"URL: {data['url']}"]
@@ -362,34 +361,34 @@ def _print_change(
     print_result(data, *lines)
     if not found.has_secret:
         print_notice(
-            "The webhook source has no secret yet, so it refuses every delivery. Set the provider's "
+            "The source has no secret yet, so it refuses every delivery. Set the provider's "
             "signing secret with `restante source set-secret`."
         )
 
 
-def _warn_about_filter(found: manage.SourceDetails) -> None:
+def _warn_about_filter(found: Source) -> None:
     print_notice(
-        f"The webhook source publishes only these types: {', '.join(found.types or ())}. Check their "
+        f"The source publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
         "change the filter has no effect."
     )
 
 
-def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
+def _describe(found: Source, names: dict[str, str]) -> str:
     secret = "set" if found.has_secret else "not set, so every delivery is refused"
     if found.old_secret_expires_at is not None:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
     facts = {
-        "Webhook source": f"{found.name} ({found.public_id})",
+        "Source": f"{found.name} ({found.public_id})",
         "URL": found.build_url(load_public_url()),
         "Scheme": found.scheme,
         "Secret": secret,
-        "Project": found.project,
+        "Project": found.project.slug,
         "Recipients": ", ".join(names.get(agent_id, agent_id) for agent_id in found.recipients),
         "Types": ", ".join(found.types or ["all"]),
         "Superseding": ", ".join(found.supersede_types),
         "Ordering key": found.ordering_key_pointer
-        or ("default" if found.scheme.provider.ordering_keys else "none"),
+        or ("default" if PROVIDERS[found.scheme].ordering_keys else "none"),
         "Loop limit": "off" if found.allow_loops else "on",
         "Header": found.signature_header,
         "Type from": found.type_from,
@@ -405,28 +404,29 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         last = format_timestamp(count.last_at) or "-"
         # A sender chooses part of the detail, so keep its control characters off the terminal.
         detail = "".join(filter(str.isprintable, count.last_detail or ""))
-        lines.append(f"{outcome:<15}{count.count:<7} {last}  {detail}".rstrip())
+        lines.append(f"{outcome:<15}{count.deliveries:<7} {last}  {detail}".rstrip())
     if found.filter_drops_everything:
         lines.append(
-            "\nWarning: since the webhook source was last changed, its type filter has dropped deliveries "
+            "\nWarning: since the source was last changed, its type filter has dropped deliveries "
             "and accepted none. Compare Types with the last ignored type, and correct the filter "
             "with `restante source update --type`. Dropped deliveries cannot be redelivered."
         )
     return "\n".join(lines)
 
 
-def _serialize(found: manage.SourceDetails) -> dict[str, Any]:
+def _serialize(found: Source) -> dict[str, Any]:
     return {
         "source_id": found.public_id,
         "name": found.name,
         "url": found.build_url(load_public_url()),
         "scheme": found.scheme,
+        "project": found.project.slug,
         **serialize_fields(found, *_SETTINGS),
         **serialize_fields(found, "has_secret", "old_secret_expires_at", "created_at"),
         **serialize_fields(found, "updated_at", "last_delivery_at", "refused"),
         "filter_drops_everything": found.filter_drops_everything,
         "deliveries": {
-            outcome: serialize_fields(count, "count", "last_at", "last_detail")
+            outcome: {"count": count.deliveries} | serialize_fields(count, "last_at", "last_detail")
             for outcome, count in found.counts.items()
         },
     }

@@ -22,10 +22,10 @@ from restante.members.accounts import create_member
 from restante.members.sessions import begin_session
 from restante.models.members import LoginMethod, Member, Role
 from restante.models.schedules import Schedule
+from restante.models.sources import Scheme
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
-from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served
@@ -212,9 +212,9 @@ def _add_webhooks(world: World, admin: Caller) -> dict[str, str]:
     unverified = register(tracker, mode="notify", url="https://staging.example.org/hooks")
     call_out_to(world)
     return {
-        "healthy_webhook": healthy,
-        "failing_webhook": failing,
-        "unverified_webhook": unverified.json["callback_id"],
+        "healthy_callback": healthy,
+        "failing_callback": failing,
+        "unverified_callback": unverified.json["callback_id"],
         "attempt_id": attempt_id,
     }
 

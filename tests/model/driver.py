@@ -18,11 +18,10 @@ from restante.a2a.progress import cancel_task
 from restante.a2a.send import send_message
 from restante.a2a.tasks import Task
 from restante.accounts.agents import change_agent
-from restante.bulk.jobs import BulkAction, BulkRequest, start_job
+from restante.bulk.jobs import BulkRequest, start_job
 from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
-from restante.coordination.routing import RoutingPolicy
 from restante.coordination.turn import Turn, acquire_permit
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
@@ -39,6 +38,8 @@ from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_stats
 from restante.models.accounts import ClientStatus, PrincipalKind, Project
+from restante.models.bulk import BulkAction
+from restante.models.coordination import RoutingPolicy
 from restante.models.inbox import EventContent, InboxEvent, ScheduledEvent
 from restante.operations.offboarding import set_status
 from restante.operations.restore import restore_inboxes

@@ -1,4 +1,4 @@
-"""Sources, which turn webhook sources into events: their health, set-up and settings.
+"""Sources, which turn webhooks into events: their health, set-up and settings.
 
 These forms have no field for the secret, so they can be saved during re-authentication. The secret
 is generated with the source, unless the provider may issue its own (see `source_secrets`).
@@ -30,10 +30,11 @@ from blueprints.console.common.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing.recipients import load_recipients
+from restante.models.sources import REFUSALS, Scheme, Source
 from restante.permissions.roles import Permission
 from restante.sources import manage
-from restante.sources.counts import REFUSAL_WINDOW, REFUSALS
-from restante.sources.schemes import Scheme
+from restante.sources.counts import REFUSAL_WINDOW
+from restante.sources.providers import PROVIDERS
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state, db
 
@@ -127,7 +128,7 @@ def new(session: Session) -> Response:
 @blueprint.post("/sources/new")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Create webhook source",
+    sudo_label="Create source",
     draft_form=NewSourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
@@ -137,10 +138,10 @@ def create(session: Session) -> Response:
     scheme = form.scheme.data
     secret = generate_secret(Scheme(scheme)) if scheme in _GENERATED_SECRET_SCHEMES else None
 
-    def add(*, newest_push_only: bool, **fields: Any) -> manage.Source:
+    def add(*, newest_push_only: bool, **fields: Any) -> Source:
         if newest_push_only:
-            fields["supersede_types"] += fields["scheme"].provider.push_types
-        fields["supersede_types"] += fields["scheme"].provider.firing_types
+            fields["supersede_types"] += PROVIDERS[fields["scheme"]].push_types
+        fields["supersede_types"] += PROVIDERS[fields["scheme"]].firing_types
         return manage.create_source(session, current_user.admin, secrets, secret=secret, **fields)
 
     if (source := form.create(add)) is None:
@@ -156,7 +157,7 @@ def create(session: Session) -> Response:
 def show(session: Session, source_id: str) -> ResponseReturnValue:
     """Show a source's URL, set-up steps, delivery counts and settings."""
     source = manage.get_source(session, current_user.admin, source_id)
-    agents = load_recipients(session, source.tenant_id, source.recipients, [source.project])
+    agents = load_recipients(session, source.tenant_id, source.recipients, [source.project.slug])
     return render_template(
         "console/sources/source.html",
         source=source,
@@ -165,7 +166,7 @@ def show(session: Session, source_id: str) -> ResponseReturnValue:
         skipped_recipients=[
             public_id
             for public_id, raw_id in agents.resolve(source.recipients).items()
-            if not agents.can_receive(raw_id, source.project)
+            if not agents.can_receive(raw_id, source.project.slug)
         ],
         refusals=REFUSALS,
         refusal_window=REFUSAL_WINDOW,
@@ -183,7 +184,7 @@ def edit(session: Session, source_id: str) -> Response:
 @blueprint.post("/sources/<source_id>/edit")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Save webhook source",
+    sudo_label="Save source",
     draft_form=SourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
@@ -208,22 +209,24 @@ def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
 
 
 @blueprint.post("/sources/<source_id>/delete")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete webhook source")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source")
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)
     return redirect(url_for(".index"), 303)
 
 
-def _load_form(session: Session, source: manage.Source) -> SourceForm:
+def _load_form(session: Session, source: Source) -> SourceForm:
     """Return the form for a source, with its recipients by name."""
     names = load_names(session, source.recipients)
-    return SourceForm(source, recipients=[names.get(id_, id_) for id_ in source.recipients])
+    return SourceForm(
+        source,
+        project=source.project.slug,
+        recipients=[names.get(id_, id_) for id_ in source.recipients],
+    )
 
 
-def _render_form(
-    session: Session, form: SourceForm, source: manage.Source | None = None
-) -> Response:
+def _render_form(session: Session, form: SourceForm, source: Source | None = None) -> Response:
     """Render the form that edits `source`, or that creates a source if it is None."""
     return render_form(
         "console/sources/source_form.html",

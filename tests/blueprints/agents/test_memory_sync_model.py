@@ -19,7 +19,6 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 from hypothesis.stateful import run_state_machine_as_test as run_machine
 from sqlalchemy import Engine, select
 
-from restante import models
 from restante.ids import Prefix, decode_id
 from restante.operations.restore import restore_inboxes, restore_memory
 from restante_agent.api_types.memory import MemoryEntry, MemoryWrite
@@ -220,9 +219,9 @@ class MemorySyncMachine(RuleBasedStateMachine):
         keys = self.world.state.database.run(
             lambda s: (
                 s.execute(
-                    select(models.coordination.MemoryEntry.entry_key).where(
-                        models.coordination.MemoryEntry.agent_id == agent_id,
-                        models.coordination.MemoryEntry.deleted_at.is_(None),
+                    select(MemoryEntry.entry_key).where(
+                        MemoryEntry.agent_id == agent_id,
+                        MemoryEntry.deleted_at.is_(None),
                     )
                 )
                 .scalars()
