@@ -16,8 +16,11 @@ from sqlalchemy import (
     LargeBinary,
     Select,
     String,
+    Table,
+    TableClause,
     Text,
     TypeDecorator,
+    column,
     type_coerce,
 )
 from sqlalchemy.dialects import mysql
@@ -116,6 +119,11 @@ def json_list(*, if_null: tuple[()] | None = None) -> TypeEngine[tuple[Any, ...]
 def as_stored(column: ColumnElement[Any] | QueryableAttribute[Any]) -> ColumnElement[Any]:
     """Return a column of any type without its conversion, for copies and compiled statements."""
     return type_coerce(column, getattr(column.type, "stored", column.type)).label(column.key)
+
+
+def without_conversion(table: Table) -> TableClause:
+    """Return a table whose values are read and written as they are stored."""
+    return TableClause(table.name, *(column(c.name, as_stored(c).type) for c in table.c))
 
 
 def not_null(value: T | None) -> T:

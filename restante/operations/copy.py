@@ -18,9 +18,7 @@ from sqlalchemy import (
     LargeBinary,
     RowMapping,
     Table,
-    TableClause,
     and_,
-    column,
     delete,
     exists,
     insert,
@@ -38,7 +36,7 @@ from restante.models.database import CommitMark, DatabaseEpoch
 from restante.models.inbox import Inbox, InboxEvent
 from restante.models.notifications import Node, Notification, OpenStream
 from restante.models.stats import Sample
-from restante.models.types import as_stored
+from restante.models.types import as_stored, without_conversion
 from restante.operations.epochs import COPYING, current
 from restante.storage.transaction import Database
 
@@ -195,8 +193,7 @@ def _copy_rows(
 
 
 def _insert(session: Session, table: Table, rows: list[dict[str, Any]]) -> None:
-    columns = (column(c.name, as_stored(c).type) for c in table.c)
-    session.execute(insert(TableClause(table.name, *columns)), rows)
+    session.execute(insert(without_conversion(table)), rows)
 
 
 def _iter_batches(

@@ -48,10 +48,12 @@ def _prepare_statement(state: ORMExecuteState) -> None:
     strategy = "raw" if state.is_insert else "core_only"
     state.update_execution_options(synchronize_session=False, dml_strategy=strategy)
     if isinstance(state.statement, Update):
-        table = state.statement.entity_description["table"]
+        table = state.statement.table
         for instance in session.identity_map.values():
-            if isinstance(instance, Model) and instance.__table__ is table:
-                session.expire(instance, [c.name for c in table.columns if not c.primary_key])
+            if isinstance(instance, Model) and table.is_derived_from(instance.__table__):
+                session.expire(
+                    instance, [c.name for c in instance.__table__.c if not c.primary_key]
+                )
 
 
 create_session: sessionmaker[Session] = sessionmaker(**SESSION_OPTIONS)

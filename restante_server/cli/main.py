@@ -28,7 +28,7 @@ COMMANDS = {
     "keys": ("keys:keys", "Manage the keys that sign access tokens and webhooks."),
     "leak-test": ("leak_test:leak_test", "Test that this installation does not lose events."),
     "maintain": ("maintain:maintain", "Run background maintenance in a separate process."),
-    "member": ("members:operator", "Manage members: the people who sign in to the console."),
+    "member": ("members:member", "Manage members: the people who sign in to the console."),
     "project": ("account_groups:project", "Manage projects, which group events and permissions."),
     "quarantine": ("quarantine:quarantine", "Triage failed events (the dead-letter queue)."),
     "secrets": ("keys:secrets", "Manage data that is encrypted with RESTANTE_SECRET_KEY."),

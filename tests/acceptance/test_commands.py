@@ -23,7 +23,7 @@ from testkit.serving import RESTANTE, RestanteCommand, Served, environment
 from testkit.waiting import wait_until
 
 INVITE = (
-    "operator",
+    "member",
     "invite",
     "--tenant",
     "acme",

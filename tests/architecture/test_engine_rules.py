@@ -32,7 +32,7 @@ def test_only_the_unit_of_work_commits_or_rolls_back() -> None:
         lambda used: used.endswith(ends),
         except_in=(
             "restante/storage/transaction.py",
-            "restante/storage/session.py",
+            "restante/storage/delivery_session.py",
             "restante/storage/upgrade.py",
             # These check for lost commits between two units of work.
             "restante/storage/mysql/lost_commits.py",

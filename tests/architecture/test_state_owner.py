@@ -11,7 +11,7 @@ from tests.architecture.sources import SERVER, files, name, tree
 
 _TABLE = r"(?:\w+\.)*(?:InboxEvent|ScheduledEvent)(?:\.__table__)?"
 WRITE = re.compile(
-    rf"(?:update|insert)\w*\({_TABLE}\b|{_TABLE}\.(?:update|insert)\(|update_by_pk\(\)"
+    rf"(?:update|insert)\w*\((?:session,\s*)?{_TABLE}\b|{_TABLE}\.(?:update|insert)\(|update_by_pk\(\)"
     r"|(?:update|into) `?restante_(?:agent_inbox|scheduled_event)",
     re.IGNORECASE,
 )

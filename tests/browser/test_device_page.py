@@ -58,7 +58,7 @@ def assert_fits_screen(page: Page) -> None:
 def test_device_can_be_approved_on_phone_without_javascript(served: Served, page: Page) -> None:
     device = start_device_login(served)
     link = served.command.json(
-        "operator",
+        "member",
         "invite",
         "--tenant",
         "acme",
@@ -98,7 +98,7 @@ def test_device_can_be_approved_on_phone_without_javascript(served: Served, page
 
 def test_wu_025_back_after_sign_out_shows_no_private_data(served: Served, page: Page) -> None:
     link = served.command.json(
-        "operator",
+        "member",
         "invite",
         "--tenant",
         "acme",

@@ -69,14 +69,14 @@ def test_lease_timer_skips_an_event_that_is_being_released(inbox: AgentInbox) ->
     assert (later(inbox, 60).run_due(), inbox.row(event.id).attempts) == (0, 0)
 
 
-@pytest.mark.parametrize("winner", ["operator", "timer"])
+@pytest.mark.parametrize("winner", ["member", "timer"])
 def test_scheduled_event_is_appended_once(inbox: AgentInbox, winner: str) -> None:
     event_id = inbox.publish(delay_seconds=60).event_id
     players = [
         (inbox.database, delivering_now(inbox, event_id)),
         (later(inbox, 60).database, scavenging(inbox)),
     ]
-    first_work, second_work = players if winner == "operator" else players[::-1]
+    first_work, second_work = players if winner == "member" else players[::-1]
     first = Player(*first_work, holding=True)
     second = Player(*second_work)
     second.wait_until_blocked()

@@ -61,7 +61,7 @@ def test_sign_in_and_device_page_work_on_a_real_server(served: Served) -> None:
     command.create_project("acme", "main")
     agent = command.create_agent("acme", "dock", grants=("agent:main:read",))
     link = command.json(
-        "operator",
+        "member",
         "invite",
         "--tenant",
         "acme",

@@ -67,7 +67,7 @@ class Login:
         return self.run(lambda s: poll_device_login(s, code, client=named, audit=IN_PROCESS))
 
     def approve(self, code: str, **kwargs: Any) -> Any:
-        member = kwargs.pop("operator", self.member)
+        member = kwargs.pop("member", self.member)
         return self.run(lambda s: approve(s, member, user_code=code, **kwargs))
 
     def log_in(self, asked: str | None = None) -> LoginGrant:

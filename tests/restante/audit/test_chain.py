@@ -63,7 +63,7 @@ def test_entry_stores_its_fields(database: TestDatabase) -> None:
     database.run(record_in_two_chains)
     (recorded,) = database.run(lambda s: list_entries(s, TENANT, limit=5)).items
     assert (recorded.actor_kind, recorded.actor_id, recorded.action) == (
-        "operator",
+        "member",
         "opr_1",
         "token.refuse",
     )
@@ -81,7 +81,7 @@ def test_administrator_and_refusal_entries_name_their_actor(database: TestDataba
     database.run(lambda s: record_refusal(s, TENANT, SERVER, Action.TOKEN_REFUSE, reason="revoked"))
     columns = ("actor_kind", "action", "target", "outcome", "reason")
     assert [[row[name] for name in columns] for row in rows(database)] == [
-        ["operator", "agent.pause", "agt_1", "done", "busy"],
+        ["member", "agent.pause", "agt_1", "done", "busy"],
         ["server", "token.refuse", None, "refused", "revoked"],
     ]
 
@@ -193,19 +193,19 @@ def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
 def test_entry_is_read_with_its_chain_position(database: TestDatabase) -> None:
     add(database, "a", "b")
     newest, oldest = database.run(lambda s: list_entries(s, TENANT, limit=2)).items
-    found = database.run(lambda s: read_entry(s, TENANT, newest.entry_id))
-    before = database.run(lambda s: read_entry(s, TENANT, oldest.entry_id))
-    assert (found.entry, found.number, found.intact) == (newest, 2, True)
-    assert found.previous_hash == before.entry_hash
-    assert (before.before, before.after) == (None, newest.entry_id)
-    assert (found.before, found.after) == (oldest.entry_id, None)
+    found = database.run(lambda s: read_entry(s, TENANT, newest.public_id))
+    before = database.run(lambda s: read_entry(s, TENANT, oldest.public_id))
+    assert (found.entry.entry_id, found.entry.number, found.intact) == (newest.entry_id, 2, True)
+    assert found.entry.previous_hash == before.entry.entry_hash
+    assert (before.before, before.after) == (None, newest.public_id)
+    assert (found.before, found.after) == (oldest.public_id, None)
     database.run(
         lambda s: s.connection().execute(
             update(AuditEntry).where(AuditEntry.number == 2).values(reason="another")
         )
     )
-    assert not database.run(lambda s: read_entry(s, TENANT, newest.entry_id)).intact
-    for tenant_id, named in ((None, newest.entry_id), (TENANT, "aud_x"), (TENANT, "x")):
+    assert not database.run(lambda s: read_entry(s, TENANT, newest.public_id)).intact
+    for tenant_id, named in ((None, newest.public_id), (TENANT, "aud_x"), (TENANT, "x")):
         with pytest.raises(NotFound):
             database.run(lambda s, t=tenant_id, n=named: read_entry(s, t, n))
 

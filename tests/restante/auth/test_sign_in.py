@@ -257,9 +257,9 @@ def test_sign_in_is_audited_without_secrets(
     assert audited == [
         ("member.invite", "done", "application"),
         ("link.create", "done", "application"),
-        ("session.begin", "done", "operator"),
+        ("session.begin", "done", "member"),
         ("link.create", "done", "application"),
         ("signin.refuse", "refused", "client"),
-        ("session.end", "done", "operator"),
+        ("session.end", "done", "member"),
     ]
     assert not any(text in repr(entries) for text in (secret, token))

@@ -104,6 +104,8 @@ class FullTenant:
         for owner in POLICIES[table].owners or (None,):
             for variant in _VARIANTS.get(table.name.removeprefix("restante_"), [{}]):
                 row = {column.name: self._generate(column, now) for column in table.c} | variant
+                for key in table.foreign_keys:
+                    row[key.parent.name] = self._find_owner(Owner(key.parent.name, key.column))
                 if owner is not None:
                     row[owner.column] = self._find_owner(owner)
                 self.database.run(lambda s, row=row: s.execute(insert(table), row))

@@ -11,6 +11,7 @@ from sqlalchemy import Column, Table, insert, select
 
 from restante.lifecycle import State
 from restante.models.database import DatabaseEpoch
+from restante.models.types import as_stored, without_conversion
 from restante.operations.copy import copied_tables
 from restante.storage.transaction import Database
 
@@ -50,18 +51,20 @@ def fill(database: Database) -> None:
 
 
 def _fill(connection: Any, table: Table, numbers: Any) -> None:
-    if connection.execute(select(table).limit(1)).first() is None:
+    if connection.execute(select(without_conversion(table)).limit(1)).first() is None:
         row = {column.name: _value(column, next(numbers)) for column in table.c}
-        connection.execute(insert(table), row | FITTING.get(table.name, {}))
+        for key in table.foreign_keys:
+            row[key.parent.name] = connection.scalar(select(key.column).limit(1))
+        connection.execute(insert(without_conversion(table)), row | FITTING.get(table.name, {}))
 
 
 def _value(column: Column[Any], number: int) -> Any:
-    kind = column.type.python_type
-    length = getattr(column.type, "length", None)
+    kind = (stored := as_stored(column).type).python_type
+    length = getattr(stored, "length", None)
     if kind is bytes:
         return BYTES if length is None else hashlib.sha256(b"%d" % number).digest()[:length]
     if kind is str:
-        ascii_only = "mysql" in column.type._variant_mapping
+        ascii_only = "mysql" in stored._variant_mapping
         return f"a{number}"[:length] if ascii_only else TEXT[:length]
     if kind is datetime:
         return INSTANT + timedelta(microseconds=number)

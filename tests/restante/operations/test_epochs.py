@@ -90,7 +90,7 @@ def test_server_advances_checkpoint_and_stops_on_older_database(
     assert marks == [1, 2]
     (file,) = tmp_path.iterdir()
     seen = file.read_text()
-    table = epochs.epoch
+    table = epochs.DatabaseEpoch.__table__
     database.run(lambda s: s.execute(table.update().values(checkpoint=0)))
     with pytest.raises(DatabaseOlderThanSeen):
         checkpoint.run_once()

@@ -83,7 +83,7 @@ def test_every_encrypted_column_is_registered() -> None:
     named = {
         c for table in metadata.sorted_tables for c in table.c if c.name.endswith("_encrypted")
     }
-    assert {sealed.column for sealed in ENCRYPTED_COLUMNS} == named
+    assert {sealed.column.expression for sealed in ENCRYPTED_COLUMNS} == named
     assert all(
         list(sealed.column.table.primary_key) == [sealed.key] for sealed in ENCRYPTED_COLUMNS
     )

@@ -37,7 +37,7 @@ class Requests:
         self._gate = threading.Event()
         self._threads: list[threading.Thread] = []
 
-    def run(self, work: Callable[[Any], Any], *, wait: bool = True) -> Any:
+    def run(self, work: Callable[[Any], Any], *, delivery: bool, wait: bool = True) -> Any:
         """Stand in for `Database.run`. The session is just the `wait` flag."""
         return work(wait)
 

@@ -14,6 +14,7 @@ from restante.errors import PageTokenInvalid
 from restante.models.coordination import Room
 from restante.storage.pagination import decode, encode, fetch_page
 from restante.storage.transaction import Database
+from testkit.factories import make_tenant
 
 OLD, NEW = b"o" * 32, b"n" * 32
 LIST = ("receipts", "c")
@@ -54,8 +55,12 @@ def test_ids_and_times_in_a_position_are_encoded_as_text() -> None:
 @pytest.mark.parametrize("descending", [False, True])
 @pytest.mark.parametrize("by", ["room_id", "name", "last_number"])
 def test_fetch_page_returns_each_row_once(database: Database, by: str, *, descending: bool) -> None:
+    tenant = make_tenant(database)
     new_room = insert(Room).values(
-        tenant_id=bytes(16), project_id=bytes(16), created_by="", created_at=datetime(2026, 1, 2)
+        tenant_id=tenant.id,
+        project_id=tenant.projects["p"].id,
+        created_by="",
+        created_at=datetime(2026, 1, 2),
     )
     rows = [{"room_id": bytes([n]) * 16, "name": f"r{n}", "last_number": n} for n in range(3)]
     database.run(lambda s: s.connection().execute(new_room, rows))

@@ -40,7 +40,7 @@ def succeed(words: str) -> Any:
 
 def read_state() -> list[object]:
     settings = config.load_settings()
-    lists = [succeed(f"{group} list") for group in ("tenant", "project", "operator")]
+    lists = [succeed(f"{group} list") for group in ("tenant", "project", "member")]
     return [settings.public_url, settings.secret_keys, *lists]
 
 

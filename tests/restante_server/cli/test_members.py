@@ -71,7 +71,7 @@ def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_pat
     assert command.json("member", "unbind", "--email", "ops@example.com")["member_id"]
     assert "No member" in command.run("member", "unbind", "--email", "x@example.com").stderr
     for act in ("disable", "enable"):
-        assert command.json("operator", act, "--email", "ops@example.com")["member_id"]
+        assert command.json("member", act, "--email", "ops@example.com")["member_id"]
         refused = command.run("member", "link", "--email", "ops@example.com").stderr
         assert ("disabled" in refused) is (act == "disable"), act
     provider = RogueProvider()

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
 from sqlalchemy import Table, func, insert, select
 
+from restante.accounts.members import create_member
 from restante.ids import new_id
 from restante.models import metadata
 from restante.models.auth import Credential, Login
+from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante_server.jobs.cleanup import EXPIRY_COLUMNS
-from testkit.factories import pass_time
+from testkit.factories import make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
@@ -80,6 +83,14 @@ def put(database: TestDatabase, table: Table, row: dict[str, Any]) -> None:
         for name in ("created_at", "seen_at", "refreshed_at")
         if name in table.c and name not in row
     }
+    for key in table.foreign_keys:
+        parent_id = make_tenant(database).id
+        if key.parent.name == "member_id":
+            invite = partial(
+                create_member, tenant_id=parent_id, email="a@example.com", role=Role.OPERATOR
+            )
+            parent_id = database.run(invite).id
+        row = row | {key.parent.name: parent_id}
     row = row | instants | {"expires_at": now + timedelta(hours=1)}
     database.run(lambda s: s.execute(insert(table).values(row)))
 

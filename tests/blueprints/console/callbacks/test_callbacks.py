@@ -196,7 +196,7 @@ def test_challenge_is_resent_outside_a_transaction(setup: CallbackSetup) -> None
     assert (entry.action, entry.outcome, entry.actor_kind) == (
         "callback.challenge",
         "done",
-        "operator",
+        "member",
     )
 
 

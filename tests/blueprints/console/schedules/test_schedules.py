@@ -61,7 +61,7 @@ def test_admin_pauses_resumes_and_deletes(world: World, alice: Caller, bob: Call
     browser.send(f"{path}/delete")
     assert "No schedules yet" in browser.follow().text
     entries = [(entry.action, entry.actor_kind) for entry in audit_entries(world)[-3:]]
-    assert entries == [(f"schedule.{verb}", "operator") for verb in ("pause", "resume", "delete")]
+    assert entries == [(f"schedule.{verb}", "member") for verb in ("pause", "resume", "delete")]
 
 
 def test_operator_cannot_change_a_schedule(world: World, alice: Caller, bob: Caller) -> None:
