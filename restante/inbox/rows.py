@@ -14,14 +14,21 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, Protocol
 
-from sqlalchemy import ColumnElement, Table, Update, bindparam, select, update
+from sqlalchemy import ColumnElement, Table, Update, bindparam, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.lifecycle import State
-from restante.models.inbox import ArchivedEvent, EventContent, Inbox, InboxEvent, ScheduledEvent
+from restante.models.inbox import (
+    ArchivedEvent,
+    EventContent,
+    EventCorrelation,
+    Inbox,
+    InboxEvent,
+    ScheduledEvent,
+)
 from restante.models.types import AnySelect
 
 _BY_PK = "FORCE INDEX (PRIMARY)"
@@ -162,3 +169,24 @@ def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Pro
     """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
     for query in _ENVELOPES:
         yield from session.execute(query.where(query.selected_columns.event_id.in_(event_ids)))
+
+
+def replace_envelope(session: Session, event: LocatedEvent, envelope: bytes) -> None:
+    """Store a new envelope for a locked event in an inbox."""
+    statement = update(EventContent).where(
+        EventContent.recipient_id == event.recipient_id,
+        EventContent.sequence_number == event.row.sequence_number,
+    )
+    session.execute(statement.values(envelope=envelope))
+
+
+def mark_republished(session: Session, event_id: bytes, copy_id: bytes) -> None:
+    """Link an archived event to the copy that replaces it."""
+    statement = update(ArchivedEvent).where(ArchivedEvent.event_id == event_id)
+    session.execute(statement.values(republished_as=copy_id))
+
+
+def add_correlation(session: Session, tenant_id: bytes, event_id: bytes, digest: bytes) -> None:
+    """Index an event by the hash of its correlation ID, as publishing does."""
+    row = {"tenant_id": tenant_id, "correlation_hash": digest, "event_id": event_id}
+    session.execute(insert(EventCorrelation), row)

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -26,7 +26,6 @@ from restante.inbox.publishing.publication import NewEvent, hash_key
 from restante.inbox.retries import load_policy
 from restante.lifecycle import Trigger
 from restante.models.accounts import Client
-from restante.models.inbox import EventCorrelation
 from restante.permissions.roles import PermissionDenied
 from restante.quarantine import redrive
 from restante.storage.clock import format_timestamp
@@ -152,13 +151,7 @@ def publish_correction(
         ordering_sequence=position,
     )
     if envelope["correlation_id"] is not None:
-        session.execute(
-            insert(EventCorrelation).values(
-                tenant_id=tenant_id,
-                correlation_hash=hash_key(envelope["correlation_id"]),
-                event_id=event_id,
-            )
-        )
+        rows.add_correlation(session, tenant_id, event_id, hash_key(envelope["correlation_id"]))
     append(session, [new_event], {found.recipient_id: inbox}, now)
 
 

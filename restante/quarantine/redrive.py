@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import bindparam, func, select, update
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
@@ -11,7 +11,6 @@ from restante.inbox.envelope import reset_hops
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import State, Trigger
 from restante.models.accounts import Client
-from restante.models.inbox import EventContent
 from restante.storage.numbering import count_positions, load_numbering
 
 
@@ -72,7 +71,7 @@ def redrive(
         check_safe_to_rerun(session, found, locked.keys)
     transitions.apply_trigger(session, locked, Trigger.REDRIVE, note=reason, actor=actor)
     envelope = reset_hops(locked.rows[event_id].envelope)
-    session.execute(_UPDATE_CONTENT, rows.primary_key(found.row) | {"envelope": envelope})
+    rows.replace_envelope(session, found, envelope)
 
 
 def discard(
@@ -130,9 +129,3 @@ def lock_quarantined(session: Session, found: rows.LocatedEvent) -> locks.Locked
     if not locked.rows:
         raise NotQuarantined
     return locked
-
-
-_UPDATE_CONTENT = update(EventContent).where(
-    EventContent.recipient_id == bindparam("recipient"),
-    EventContent.sequence_number == bindparam("number"),
-)

@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import orjson
-from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -20,7 +19,6 @@ from restante.inbox import retention, rows, timeline
 from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
-from restante.models.inbox import ArchivedEvent
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
 from restante.quarantine.redrive import is_removed
@@ -82,11 +80,7 @@ def republish(
         inbox=inbox,
         now=now,
     )
-    session.execute(
-        update(ArchivedEvent)
-        .where(ArchivedEvent.event_id == found.event_id)
-        .values(republished_as=copy_id)
-    )
+    rows.mark_republished(session, found.event_id, copy_id)
     old_id, new_public_id = (
         encode_id(Prefix.EVENT, found.event_id),
         encode_id(Prefix.EVENT, copy_id),

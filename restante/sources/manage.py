@@ -20,11 +20,7 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.publishing.recipients import load_recipients
-from restante.models.sources import (
-    Scheme,
-    Source,
-    SourceSecret,
-)
+from restante.models.sources import Scheme, Source, SourceSecret
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.sources import counts

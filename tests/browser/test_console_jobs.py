@@ -120,7 +120,7 @@ def test_changing_scopes_closes_the_agents_stream(server: SeededServer, page: Pa
     page.get_by_role("button", name="Preview changes").click()
     page.get_by_label("Reason").fill("another team plans routes")
     page.get_by_role("button", name="Apply changes").click()
-    page.wait_for_url("**/grants")
+    expect(page.get_by_text("Changes applied.")).to_be_visible()
     while (line := lines.readline()) and b"revoked" not in line:
         assert b"reconnect" not in line
     assert line, "the stream ended without a word"

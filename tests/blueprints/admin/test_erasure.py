@@ -16,6 +16,7 @@ from restante.ids import Prefix, decode_id
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.models.inbox import InboxEvent
+from restante.models.types import as_stored
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
 from tests.blueprints.support.administration import audited, change, faults, step
@@ -209,8 +210,8 @@ def test_every_text_column_is_erased_or_has_a_reason() -> None:
         for table in metadata.tables.values()
         if (name := table.name.removeprefix(TABLE_PREFIX)) not in exempt_tables
         for column in table.columns
-        if isinstance(column.type, LargeBinary)
-        or (isinstance(column.type, String) and (column.type.length or 1000) > 64)
+        if isinstance(stored := as_stored(column).type, LargeBinary)
+        or (isinstance(stored, String) and (stored.length or 1000) > 64)
     }
     assert long_columns == qualify(ERASED_COLUMNS) | qualify(OTHER_COLUMNS)
 

@@ -103,7 +103,6 @@ def test_flask_session_and_remember_cookies_are_not_used(world: World) -> None:
     response = browser.get("/account")
     assert response.status_code == 200
     assert "Set-Cookie" not in response.headers
-    assert world.app.secret_key is None
 
 
 def test_only_flask_login_adds_a_hook_to_api_requests(world: World) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from sqlalchemy import update
+from sqlalchemy import select, update
 
 from restante.bulk import jobs
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
-from restante.models.bulk import BulkAction
+from restante.models.bulk import BulkAction, BulkJob
 from restante.models.inbox import Inbox
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied
@@ -39,8 +39,8 @@ def test_job_deletes_its_payload_when_it_ends(inbox: AgentInbox, *, cancelled: b
         inbox.run(lambda s: jobs.cancel_job(s, admin_of(inbox.tenant), job_id))
     work_off(inbox)
     assert inbox.state(event_id) is (State.QUARANTINED if cancelled else State.CANCELLED)
-    row = inbox.run(lambda s: jobs.find_job_row(s, inbox.tenant.id, job_id))
-    assert row.amended_payload is None
+    query = select(BulkJob.amended_payload).where(BulkJob.job_id == job_id)
+    assert inbox.run(lambda s: s.scalars(query).one()) is None
 
 
 def test_amending_out_of_order_needs_force(inbox: AgentInbox) -> None:
