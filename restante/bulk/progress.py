@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import func, select
+from sqlalchemy import desc, func, literal, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.bulk.jobs import QUARANTINE_ACTIONS
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.models.inbox import EventFailure
+from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import CauseCount
 from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
@@ -68,12 +69,26 @@ def list_job_progress(
         query = query.where(BulkJob.job_id == job_id)
     query = query.where(BulkJob.action.in_(sorted(QUARANTINE_ACTIONS)))
     jobs = list(session.scalars(query.order_by(BulkJob.job_id.desc()).limit(MAX_JOBS)))
-    return [_load_progress(session, job, target) for job in jobs]
+    causes: dict[int, list[CauseCount]] = {index: [] for index in range(len(jobs))}
+    if jobs:
+        counts = union_all(
+            *(
+                _select_causes(session, job, target).add_columns(literal(index).label("job"))
+                for index, job in enumerate(jobs)
+            )
+        )
+        for row in session.execute(counts.order_by(desc("count"), "failure_signature")):
+            fields = row._asdict()
+            causes[fields.pop("job")].append(CauseCount(**fields))
+    return [
+        JobProgress(job, tuple(causes[index]), job.remaining > SCAN_LIMIT)
+        for index, job in enumerate(jobs)
+    ]
 
 
-def _load_progress(
+def _select_causes(
     session: Session, job: BulkJob, target: FailureFilter | Sequence[bytes | None] | None
-) -> JobProgress:
+) -> AnySelect:
     next_items = (
         select(BulkJobItem.event_id)
         .where(BulkJobItem.job_id == job.job_id)
@@ -83,7 +98,7 @@ def _load_progress(
     )
     query = (
         select(
-            EventFailure.failure_signature,
+            EventFailure.failure_signature.label("failure_signature"),
             func.max(EVENT_TYPE).label("type"),
             func.max(EventFailure.code).label("code"),
             func.max(EventFailure.message).label("message"),
@@ -93,11 +108,9 @@ def _load_progress(
         .join(next_items, next_items.c.event_id == EventFailure.event_id)
         .where(was_quarantined_by(session, job.created_at))
         .group_by(EventFailure.failure_signature)
-        .order_by(func.count().desc(), EventFailure.failure_signature)
     )
     if isinstance(target, FailureFilter):
         query = query.where(*target.conditions())
     elif target is not None:
         query = query.where(EventFailure.event_id.in_([item for item in target if item]))
-    remaining = [CauseCount(**row) for row in session.execute(query).mappings()]
-    return JobProgress(job, tuple(remaining), job.remaining > SCAN_LIMIT)
+    return query

@@ -11,7 +11,7 @@ from datetime import datetime
 from enum import StrEnum
 from itertools import dropwhile, takewhile
 
-from sqlalchemy import bindparam, select, true
+from sqlalchemy import select, true, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -24,6 +24,7 @@ from restante.lifecycle import State
 from restante.models.accounts import Client
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackStatus, NetworkCause
 from restante.models.inbox import InboxEvent
+from restante.models.types import not_null
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
@@ -84,7 +85,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     now, agent_ids = database_now(session), {hook.agent_id for hook in hooks}
     permissions = load_delivery_permissions(session, agent_ids)
     paused = _load_paused(session, agent_ids)
-    found = []
+    attempts, found = load_recent_attempts(session, admin, hooks), []
     for hook in hooks:
         is_allowed, granted = may_diagnose(admin, hook), permissions.get(hook.agent_id)
         projects = () if granted is None else granted.projects(hook.mode, hook.projects)
@@ -93,7 +94,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
             Condition.MISSING_SCOPES: not projects,
             Condition.AGENT_PAUSED: hook.agent_id in paused,
         }
-        recent = load_recent_attempts(session, hook, with_cause=is_allowed)
+        recent = attempts[hook.id]
         failures = latest_failures(recent)
         condition = _classify(hook, recent, next((c for c in obstacles if obstacles[c]), None), now)
         is_failing = condition is Condition.FAILING
@@ -141,28 +142,36 @@ def list_unhealthy(session: Session, admin: AdminCaller, *, limit: int = 20) -> 
 
 
 _LATEST_ATTEMPTS = (
-    select(CallbackAttempt)
+    select(CallbackAttempt.attempt_id)
     .with_hint(
         CallbackAttempt,
         "FORCE INDEX (ix_restante_callback_attempt_callback_id_attempt_id)",
         "mysql",
     )
-    .where(CallbackAttempt.callback_id == bindparam("callback"), ~CallbackAttempt.is_test)
+    .where(~CallbackAttempt.is_test)
     .order_by(CallbackAttempt.attempt_id.desc())
     .limit(WINDOW)
 )
 
 
 def load_recent_attempts(
-    session: Session, hook: Callback, *, with_cause: bool = False
-) -> list[DeliveryAttempt]:
-    """Return up to `WINDOW` attempts since the callback was approved, newest first."""
-    if hook.approved_at is None:
-        return []
-    rows = session.scalars(_LATEST_ATTEMPTS, {"callback": hook.id})
-    return [
-        disclose_attempt(row, with_cause=with_cause) for row in rows if row.at >= hook.approved_at
-    ]
+    session: Session, admin: AdminCaller, hooks: Sequence[Callback]
+) -> dict[bytes, list[DeliveryAttempt]]:
+    """Return up to `WINDOW` attempts since each callback was approved, newest first, by its id."""
+    found: dict[bytes, list[DeliveryAttempt]] = {hook.id: [] for hook in hooks}
+    if not (approved := {hook.id: hook for hook in hooks if hook.approved_at}):
+        return found
+    windows = (_LATEST_ATTEMPTS.where(CallbackAttempt.callback_id == id_) for id_ in approved)
+    latest = union_all(*(window.subquery().select() for window in windows)).subquery()
+    query = select(CallbackAttempt).prefix_with("STRAIGHT_JOIN", dialect="mysql")
+    query = query.join_from(
+        latest, CallbackAttempt, latest.c.attempt_id == CallbackAttempt.attempt_id
+    )
+    for attempt in session.scalars(query.order_by(latest.c.attempt_id.desc())):
+        hook = approved[attempt.callback_id]
+        if attempt.at >= not_null(hook.approved_at):
+            found[hook.id].append(disclose_attempt(attempt, with_cause=may_diagnose(admin, hook)))
+    return found
 
 
 def latest_failures(attempts: Sequence[DeliveryAttempt]) -> list[DeliveryAttempt]:

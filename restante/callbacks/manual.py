@@ -132,7 +132,7 @@ def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
     admin.require(Permission.CALLBACKS_DEBUG)
     hook = callbacks.get_callback(session, admin.tenant_id, public_id)
     # Events are locked before the callback.
-    failures = latest_failures(load_recent_attempts(session, hook))
+    failures = latest_failures(load_recent_attempts(session, admin, [hook])[hook.id])
     requeued = end_retry_delays(session, event_ids_of(failures))
     hook, now = callbacks.lock_callback(session, admin.tenant_id, hook.id), database_now(session)
     if hook.status is not CallbackStatus.ACTIVE:

@@ -48,7 +48,7 @@ def test_concurrent_posts_have_the_same_order_in_every_inbox(tenant: Tenant) -> 
     assert ([post.number for post in found], more) == (list(range(1, 21)), False)
     for inbox in members:
         own = encode_id(Prefix.AGENT, inbox.id)
-        others = [encode_id(Prefix.POST, p.id) for p in found if p.author != own]
+        others = [encode_id(Prefix.POST, p.post_id) for p in found if p.author != own]
         assert posts_in(inbox) == others
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -135,7 +134,7 @@ def test_old_push_waits_for_a_newer_one_and_is_ignored(inbox: AgentInbox, source
         body = DeliveryBody(b"%d" % minute, 1024)
         return lambda s: receive.receive_delivery(s, source, delivery, body)[0]
 
-    source, now = replace(source, supersede_types=("*",)), inbox.run(database_now)
+    source.supersede_types, now = ("*",), inbox.run(database_now)
     for minute in (2, 4):  # The first round inserts the key, and the second updates it.
         newer = Player(inbox.database, pushing(minute), holding=True)
         older = Player(inbox.database, pushing(minute - 1))

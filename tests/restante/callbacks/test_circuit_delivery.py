@@ -244,11 +244,11 @@ class Busy:
         self._refusals = iter(refusals)
         self.tried = 0
 
-    def run(self, work: Callable[[Session], Any]) -> Any:
+    def run(self, work: Callable[[Session], Any], **options: Any) -> Any:
         self.tried += 1
         if next(self._refusals, False):
             raise Overloaded
-        return self._database.run(work)
+        return self._database.run(work, **options)
 
 
 def test_busy_database_is_retried_without_counting_a_failure(
