@@ -69,7 +69,7 @@ def test_entry_stores_its_fields(database: TestDatabase) -> None:
     )
     assert (recorded.target, recorded.outcome, recorded.reason) == ("agt_1", "refused", "revoked")
     assert (recorded.address, recorded.request_id) == ("192.0.2.7", "req-1")
-    assert recorded.entry_id.startswith("aud_")
+    assert recorded.public_id.startswith("aud_")
     (other,) = database.run(lambda s: list_entries(s, None, limit=5)).items
     assert (other.actor_kind, other.actor_id, other.target) == ("server", None, None)
     assert database.run(verify) is None

@@ -49,7 +49,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
     "room": [{"skips": None}],
     "member_channel": [{"format": "ntfy", "history": b"{}"}],
     "memory_entry": [{"deleted_at": None}, {"value": None}],
-    "operator": [{"role": "tenant_admin", "status": "active"}],
+    "member": [{"role": "tenant_admin", "status": "active"}],
     "member_session": [{"method": "link"}],
     "schedule": [{"delayed_reason": None}],
     "sign_in_link": [{"purpose": "invite"}],
