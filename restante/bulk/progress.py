@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
 from sqlalchemy import desc, func, literal, select, union_all
 from sqlalchemy.orm import Session
@@ -16,6 +17,7 @@ from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import CauseCount
 from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
+from restante.storage.clock import database_now
 
 MAX_JOBS = 20
 """The maximum number of jobs to report."""
@@ -71,9 +73,10 @@ def list_job_progress(
     jobs = list(session.scalars(query.order_by(BulkJob.job_id.desc()).limit(MAX_JOBS)))
     causes: dict[int, list[CauseCount]] = {index: [] for index in range(len(jobs))}
     if jobs:
+        now = database_now(session)
         counts = union_all(
             *(
-                _select_causes(session, job, target).add_columns(literal(index).label("job"))
+                _select_causes(now, job, target).add_columns(literal(index).label("job"))
                 for index, job in enumerate(jobs)
             )
         )
@@ -87,7 +90,7 @@ def list_job_progress(
 
 
 def _select_causes(
-    session: Session, job: BulkJob, target: FailureFilter | Sequence[bytes | None] | None
+    now: datetime, job: BulkJob, target: FailureFilter | Sequence[bytes | None] | None
 ) -> AnySelect:
     next_items = (
         select(BulkJobItem.event_id)
@@ -106,7 +109,7 @@ def _select_causes(
             (func.count(EventFailure.message.distinct()) > 1).label("has_variants"),
         )
         .join(next_items, next_items.c.event_id == EventFailure.event_id)
-        .where(was_quarantined_by(session, job.created_at))
+        .where(was_quarantined_by(job.created_at, now))
         .group_by(EventFailure.failure_signature)
     )
     if isinstance(target, FailureFilter):

@@ -257,7 +257,8 @@ def _lock_eligible(session: Session, job: BulkJob, event_ids: Sequence[bytes]) -
     if job.action == BulkAction.CANCEL:
         return list(event_ids)
     query = select(EventFailure.event_id).where(
-        EventFailure.event_id.in_(event_ids), was_quarantined_by(session, job.created_at)
+        EventFailure.event_id.in_(event_ids),
+        was_quarantined_by(job.created_at, database_now(session)),
     )
     quarantined = set(session.scalars(query))
     return [event_id for event_id in event_ids if event_id in quarantined]

@@ -225,8 +225,11 @@ class LastFailure:
 def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
     """Load an event's last failure. All fields are None if it never failed."""
     row = session.execute(_LAST_FAILURE, {"event": event_id}).first()
-    if row is None:
-        return LastFailure()
+    return LastFailure() if row is None else build_last_failure(row)
+
+
+def build_last_failure(row: Any) -> LastFailure:
+    """Describe a row that has the `LAST_FAILURE_COLUMNS`."""
     error = {
         "code": row.code,
         "message": row.message,
@@ -258,6 +261,7 @@ _LAST_FAILURE = select(
     EventFailure.failure_signature,
     EventFailure.superseded_by,
 ).where(EventFailure.event_id == bindparam("event"))
+LAST_FAILURE_COLUMNS = tuple(_LAST_FAILURE.selected_columns)
 _FIND_FAILURES = select(EventFailure.event_id).where(
     EventFailure.event_id.in_(bindparam("events", expanding=True))
 )

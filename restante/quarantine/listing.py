@@ -12,14 +12,12 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.context import PAGE_BYTES
-from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox import failures
 from restante.inbox.envelope import serialize_event
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.rows import LocatedEvent, find_event
+from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import State
-from restante.models.inbox import EventFailure
+from restante.models.inbox import EventContent, EventFailure, InboxEvent
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import FailureFilter
@@ -79,18 +77,18 @@ def list_quarantined(
         )
         query = query.where(at <= last_at, or_(at < last_at, and_(at == last_at, tie_break)))
     rows = session.execute(query).all()
+    event_ids = [row.event_id for row in rows[:limit]]
+    details = select(id_, *failures.LAST_FAILURE_COLUMNS).where(id_.in_(event_ids))
+    last = {row.event_id: failures.build_last_failure(row) for row in session.execute(details)}
+    loaded = {} if with_payloads else _load_events(session, event_ids)
     events: list[bytes] = []
     size = 0
     for n, row in enumerate(rows[:limit]):
-        try:
-            found = find_event(
-                session, row.event_id, without=() if with_payloads else CONTENT_COLUMNS
-            )
-        except NotFound:
-            continue
-        if found.state is not State.QUARANTINED:
+        if with_payloads:  # Read one at a time, because a few can fill the page.
+            loaded = _load_events(session, [row.event_id], EventContent.payload)
+        if row.event_id not in loaded or row.event_id not in last:
             continue  # The event has just left the quarantine.
-        event = _quarantined_json(session, found, row.quarantined_at)
+        event = _quarantined_json(loaded[row.event_id], last[row.event_id], row.quarantined_at)
         size += len(event)
         if events and size > PAGE_BYTES:
             limit = n
@@ -109,19 +107,27 @@ def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> 
     )
 
 
-def _quarantined_json(session: Session, found: LocatedEvent, at: datetime) -> bytes:
+def _load_events(session: Session, event_ids: list[bytes], *columns: Any) -> dict[bytes, Any]:
+    """Return the rows of those events that are still quarantined, by id."""
+    query = select_by_event_id(
+        InboxEvent.__table__, EventContent.envelope, EventContent.options, *columns
+    )
+    found = session.execute(join_content(query).where(InboxEvent.event_id.in_(event_ids)))
+    return {row.event_id: row for row in found if row.state == State.QUARANTINED}
+
+
+def _quarantined_json(row: Any, failure: failures.LastFailure, at: datetime) -> bytes:
     """Serialise an event with its payload, recipient and last failure."""
-    failure = failures.load_last_failure(session, found.event_id)
     extra = {
-        "recipient_id": encode_id(Prefix.AGENT, found.recipient_id),
+        "recipient_id": encode_id(Prefix.AGENT, row.recipient_id),
         "quarantined_at": format_timestamp(at),
         "last_error": failure.error,
         "failure_signature": failure.signature,
     }
     return serialize_event(
-        found.row,
-        found.row.envelope,
-        getattr(found.row, "payload", None),
+        row,
+        row.envelope,
+        getattr(row, "payload", None),
         status=State.QUARANTINED,
         extra_fields=b"," + orjson.dumps(extra)[1:-1],
     )

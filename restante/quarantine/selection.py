@@ -24,7 +24,7 @@ from restante.models.accounts import Client
 from restante.models.inbox import EventFailure, Inbox, InboxEvent, OrderingKey
 from restante.models.types import AnySelect, not_null
 from restante.quarantine.redrive import DEDUP_HORIZON
-from restante.storage.clock import CLOCK_TOLERANCE, database_now
+from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.numbering import Numbering, count_positions
 from restante.storage.text import contains_text
 
@@ -299,10 +299,10 @@ def _load_late_events(session: Session, events: Sequence[SelectedEventRow]) -> s
     return late
 
 
-def was_quarantined_by(session: Session, moment: datetime) -> ColumnElement[bool]:
+def was_quarantined_by(moment: datetime, now: datetime) -> ColumnElement[bool]:
     """Build the condition that an event has not been quarantined again since `moment`.
 
     A time in the future comes from a clock that was ahead, and not from a new failure.
     """
     at = EventFailure.quarantined_at
-    return (at <= moment) | (at > database_now(session) + CLOCK_TOLERANCE)
+    return (at <= moment) | (at > now + CLOCK_TOLERANCE)
