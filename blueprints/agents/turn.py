@@ -36,7 +36,7 @@ from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers import publish as publishing
 from blueprints.producers import schemas as producer_schemas
 from restante.coordination import memory as agent_memory
-from restante.coordination.turn import Turn, TurnErrors, acquire_permit, require_scopes
+from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
 from restante.errors import InboxFull, NotFound, PayloadTooLarge, TurnConflict, ValidationFailed
 from restante.inbox.publishing.publication import Publication, serialize_published
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
@@ -324,7 +324,7 @@ def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse
 
 def _apply_turn(session: Session, call: ApiRequest, turn: Turn) -> dict[str, Any]:
     try:
-        result = acquire_permit(session, call.principal, turn)
+        result = take_turn(session, call.principal, turn)
     except ValidationFailed as error:
         raise rewrite_pointers(error, _rewrite_pointer) from None
     return {

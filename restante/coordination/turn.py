@@ -75,7 +75,7 @@ def require_scopes(
         raise engine_errors.InsufficientScope(*missing)
 
 
-def acquire_permit(session: Session, agent: Principal, turn: Turn) -> TurnResult:
+def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
     """Run all parts of the turn. The events that it settles are parents of those that it publishes.
 
     A repeated ack succeeds only in a turn that neither publishes nor writes memory. Otherwise a

@@ -22,7 +22,7 @@ from restante.bulk.jobs import BulkRequest, start_job
 from restante.bulk.waiting_events import WaitingFilter
 from restante.coordination import assignments, posts, rerouting, rooms
 from restante.coordination.memory import Delete, KeyWrite, Merge, Put
-from restante.coordination.turn import Turn, acquire_permit
+from restante.coordination.turn import Turn, take_turn
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.inbox.cancel import cancel
@@ -388,7 +388,7 @@ class Driver:
             "assignments": [self._get_name(item["assignment_id"]) for item in state.assignments],
         }
 
-    def acquire_permit(
+    def take_turn(
         self,
         agent: str,
         settlements: Sequence[Settle],
@@ -408,7 +408,7 @@ class Driver:
             ],
             publish=list(map(self._build_publication, messages)),
         )
-        self._run(acquire_permit, self.agents[agent], turn)
+        self._run(take_turn, self.agents[agent], turn)
 
     # Administration
 

@@ -192,11 +192,11 @@ def ask_and_wait(choose: Chooser) -> Call:
     return "ask_and_wait", event.name, generation, replace(message, to=message.to[-1:])
 
 
-def acquire_permit(choose: Chooser) -> Call:
+def take_turn(choose: Chooser) -> Call:
     agent = choose.owner("claimed")
     memory = choose.vary("memory", {}, {"a": choose.pick(*MEMORY_VALUES)})
     return (
-        "acquire_permit",
+        "take_turn",
         agent,
         choose.settlements(agent, TURN_ACTIONS),
         choose.messages(),
@@ -352,7 +352,7 @@ FEATURES: dict[str, Weights] = {
     "keys": {set_on_quarantine: 3},
     "resuming": {sleep: 10, resume: 8, repeat_claim: 1, stay_away: 3},
     "asking": {ask_and_wait: 8, claim: 3},
-    "turns": {acquire_permit: 3},
+    "turns": {take_turn: 3},
     "cursors": {commit: 1},
     "cancelling": {cancel: 3, cancel_waiting: 1, cancel_assignment: 1, cancel_task: 1},
     "triage": {reject: 3, triage: 6},

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.coordination.turn import Turn, acquire_permit
+from restante.coordination.turn import Turn, take_turn
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack
 from restante.inbox.publishing.append import lock_inboxes
@@ -91,7 +91,7 @@ def test_agents_that_complete_each_others_events_both_finish(
 
     def answering(worker: AgentInbox, event: Event) -> Work:
         turn = Turn(ack=[Ack(event.id, event.generation)], publish=[worker.publication()])
-        return lambda session: acquire_permit(session, worker.agent, turn)
+        return lambda session: take_turn(session, worker.agent, turn)
 
     for _ in range(5):
         held = [(inbox, ask(other, inbox)), (other, ask(inbox, other))]

@@ -16,7 +16,7 @@ from restante.coordination.memory_changes import (
     delete_tombstones,
     read_changes,
 )
-from restante.coordination.turn import Turn, acquire_permit
+from restante.coordination.turn import Turn, take_turn
 from restante.errors import CursorGone, VersionConflict
 from restante.inbox.leasing.settle import Ack
 from restante.inbox.publishing.publish import publish
@@ -59,7 +59,7 @@ def deleting(inbox: AgentInbox, key: str, **options: Any) -> Callable[[Session],
 
 
 def turning(inbox: AgentInbox, **parts: Any) -> Callable[[Session], Any]:
-    return lambda session: acquire_permit(session, inbox.agent, Turn(**parts))
+    return lambda session: take_turn(session, inbox.agent, Turn(**parts))
 
 
 def test_second_conditional_write_gets_a_version_conflict(inbox: AgentInbox) -> None:

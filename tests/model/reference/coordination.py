@@ -264,7 +264,7 @@ class Coordination(Resuming):
             ],
         }
 
-    def acquire_permit(
+    def take_turn(
         self,
         agent: str,
         settlements: Sequence[Settle],

@@ -25,7 +25,7 @@ from restante.coordination.memory_changes import (
     read_changes,
 )
 from restante.coordination.state import AgentStatePage, read_state
-from restante.coordination.turn import Turn, TurnResult, acquire_permit
+from restante.coordination.turn import Turn, TurnResult, take_turn
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
@@ -120,7 +120,7 @@ def entry_tuples(entries: list[StoredEntry]) -> list[tuple[str, bytes | None, in
 
 
 def run_turn(inbox: AgentInbox, **parts: Any) -> TurnResult:
-    return inbox.run(lambda session: acquire_permit(session, inbox.agent, Turn(**parts)))
+    return inbox.run(lambda session: take_turn(session, inbox.agent, Turn(**parts)))
 
 
 def key_write(inbox: AgentInbox, key: str, value: Any = 1, **values: Any) -> KeyWrite:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.coordination.turn import Turn, acquire_permit
+from restante.coordination.turn import Turn, take_turn
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish
@@ -120,7 +120,7 @@ def test_turn_counts_from_the_highest_parent(
     )
     causes = [None, low.told["event_id"], higher]
     turn = Turn(**parts, publish=[inbox.publication(causation_id=cause) for cause in causes])
-    result = sender.run(lambda session: acquire_permit(session, sender.agent, turn))
+    result = sender.run(lambda session: take_turn(session, sender.agent, turn))
     assert [get_hops(inbox, event) for event in result.publish] == [2, 2, 3]
 
 
