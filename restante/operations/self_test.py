@@ -65,7 +65,7 @@ def delete_self_test(session: Session, test_id: bytes) -> None:
     ids = {"event_id": events, "notification_id": notifications} | {
         name: [test_id] for name in _OWNER_COLUMNS
     }
-    for table in metadata.sorted_tables:
+    for table in reversed(metadata.sorted_tables):
         key = next(iter(table.primary_key))
         if ids.get(key.name):
             session.execute(delete(table).where(key.in_(ids[key.name])))

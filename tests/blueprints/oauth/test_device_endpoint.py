@@ -91,7 +91,10 @@ def test_device_polls_until_approved_and_gets_tokens(login: Login) -> None:
     login.pass_time(16)
     assert error(poll(login, begun["device_code"])) == (400, "authorization_pending")
     found = login.approve(begun["user_code"])
-    assert (found.host, found.requested_scopes) == ("shed", "agent:p1:read")
+    assert (found.authorization.host, found.authorization.requested_scopes) == (
+        "shed",
+        "agent:p1:read",
+    )
     login.pass_time(16)
     let_in = poll(login, begun["device_code"])
     assert let_in.status_code == 200

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from restante.accounts.suspension import save_status
+from restante.accounts.tenants import load_tenant
 from restante.egress.policy import Policy
 from restante.member_notifications import items, notifier
 from restante.member_notifications.channels import find_channel, save_channel
@@ -293,7 +294,7 @@ def test_disabled_member_gets_nothing(team: Team) -> None:
 def test_suspended_tenant_gets_nothing_until_it_is_resumed(team: Team) -> None:
     team.ask()
     for status, titles in ((TenantStatus.SUSPENDED, []), (TenantStatus.ACTIVE, [ONE_QUESTION])):
-        team.database.run(partial(save_status, tenant_id=team.tenant.id, status=status))
+        team.database.run(lambda s, new=status: save_status(s, load_tenant(s, team.tenant.id), new))
         team.run()
         assert team.receiver.titles == titles
 

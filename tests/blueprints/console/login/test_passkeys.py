@@ -285,7 +285,7 @@ def test_disabled_member_and_suspended_tenant_cannot_sign_in(
 def test_stolen_session_cannot_add_or_remove_passkeys(
     world: World, admin: Member, browser: Browser, key: Authenticator
 ) -> None:
-    before = [(p.id, p.name, p.sign_count, p.used_at) for p in stored(world, admin)]
+    before = [(p.public_id, p.name, p.sign_count, p.used_at) for p in stored(world, admin)]
     world.pass_time(500)
     form = PasskeyForm.open(browser, NEW)
     credential = Authenticator().create(form.fetch_options())
@@ -294,12 +294,12 @@ def test_stolen_session_cannot_add_or_remove_passkeys(
         form.submit(credential),
         browser.get(NEW),
         browser.post(form.options_url, form.fields),
-        browser.post(f"/account/passkeys/{before[0].public_id}/remove", form.fields),
+        browser.post(f"/account/passkeys/{before[0][0]}/remove", form.fields),
         browser.post(f"/members/{admin.public_id}/passkeys/revoke", form.fields),
         browser.post(f"/members/{admin.public_id}/recovery", form.fields),
     ):
         assert response.headers["Location"].startswith(CONFIRM)
-    assert [(p.id, p.name, p.sign_count, p.used_at) for p in stored(world, admin)] == before
+    assert [(p.public_id, p.name, p.sign_count, p.used_at) for p in stored(world, admin)] == before
 
 
 def test_duplicate_oversized_and_surplus_passkeys_are_refused(
