@@ -10,13 +10,14 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.models import metadata
+from restante.models.types import as_stored
 from restante.storage.transaction import Database
 from tests.support.databases import FILLED
 
 Rows = dict[tuple[str, Any], tuple[Any, ...]]
 # Snapshots ignore notifications and metric samples.
 IGNORED_TABLES = {"restante_notification", "restante_sample"}
-SELECT_ALL = {table: select(table) for table in metadata.tables.values()}
+SELECT_ALL = {table: select(*map(as_stored, table.c)) for table in metadata.tables.values()}
 INBOX_TABLE = "restante_agent_inbox"
 
 

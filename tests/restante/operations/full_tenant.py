@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import EnumType
 from typing import Any
 
 from sqlalchemy import Column, Table, insert, select, update
@@ -15,9 +16,10 @@ from restante.audit.entries import IN_PROCESS, Action, NewAuditEntry
 from restante.ids import Prefix, encode_id
 from restante.models import metadata
 from restante.models.accounts import Tenant
-from restante.models.auth import Audience, Credential, Login
+from restante.models.auth import Credential, Login
 from restante.models.notifications import Node, OpenStream
 from restante.models.policies import POLICIES, Owner
+from restante.models.types import ConvertedText, as_stored, without_conversion
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
@@ -64,7 +66,7 @@ def dump(database: Database) -> Dump:
     """Return all rows of all tables."""
     return database.run(
         lambda session: {
-            table: set(map(tuple, session.execute(select(table))))
+            table: set(map(tuple, session.execute(select(*map(as_stored, table.c)))))
             for table in metadata.sorted_tables
         }
     )
@@ -107,7 +109,9 @@ class FullTenant:
                     row[key.parent.name] = self._find_owner(Owner(key.parent.name, key.column))
                 if owner is not None:
                     row[owner.column] = self._find_owner(owner)
-                self.database.run(lambda s, row=row: s.execute(insert(table), row))
+                self.database.run(
+                    lambda s, row=row: s.execute(insert(without_conversion(table)), row)
+                )
                 for column in table.c:
                     self.ids.setdefault(column, row[column.name])
 
@@ -126,16 +130,17 @@ class FullTenant:
         return found if owner.prefix is None else encode_id(owner.prefix, found)
 
     def _generate(self, column: Column[Any], now: datetime) -> Any:
+        if isinstance(column.type, ConvertedText):
+            load = column.type.load
+            return next(iter(load)).value if isinstance(load, EnumType) else "{}"
         kind, length = column.type.python_type, getattr(column.type, "length", None)
         known = {"tenant_id": self.id, "agent_id": self.inbox.id, "principal_id": self.inbox.id}
         if column.name in known and not (column.primary_key and len(column.table.primary_key) == 1):
             return known[column.name]
-        if column is OpenStream.node_id:
-            return self._find_owner(Owner("node_id", Node.node_id))
-        if column is Login.family_id:  # A login's credential has the same id.
-            return self._find_owner(Owner("family_id", Credential.credential_id))
-        if column is Login.audience:
-            return Audience.API.value
+        if column is OpenStream.__table__.c.node_id:
+            return self._find_owner(Owner("node_id", Node.__table__.c.node_id))
+        if column is Login.__table__.c.family_id:  # A login's credential has the same id.
+            return self._find_owner(Owner("family_id", Credential.__table__.c.credential_id))
         if column.name == "url":
             return f"https://{self.marker}.example/hook"
         if kind is bytes:
