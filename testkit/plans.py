@@ -80,7 +80,9 @@ def freeze_statistics(engine: Engine, tables: list[str]) -> Iterator[None]:
         for table in tables:
             connection.execute(text(f"ALTER TABLE {table} STATS_AUTO_RECALC=0"))
             # This also drops an update that is already queued.
+            connection.execute(text("SET foreign_key_checks = 0"))
             connection.execute(text(f"TRUNCATE TABLE {table}"))
+            connection.execute(text("SET foreign_key_checks = 1"))
             connection.execute(text(f"ANALYZE TABLE {table}")).all()
     try:
         yield
