@@ -51,7 +51,7 @@ from restante.operations.instance_dir import (
     load_or_create_secret,
 )
 from restante.storage.url import check_database_url, parse_database_url
-from restante_server.environment import PREFIX, SettingsError, find_unknown_variables, read_settings
+from restante_server.environment import PREFIX, SettingsError, list_unknown_variables, read_settings
 
 __all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the settings.
 
@@ -490,5 +490,5 @@ def is_loopback(host: str) -> bool:
 
 def warn_about_unknown_variables() -> None:
     """Log each `RESTANTE_*` variable that is not a setting, because it is probably misspelt."""
-    for _, message in find_unknown_variables(os.environ, Settings.model_fields):
+    for _, message in list_unknown_variables(os.environ, Settings.model_fields):
         logging.getLogger("restante.start").warning(message, extra={"tag": "unknown_setting"})

@@ -88,7 +88,7 @@ def _clean(text: str, source: str) -> str:
     return text
 
 
-def find_unknown_variables(
+def list_unknown_variables(
     environ: Mapping[str, str], fields: Collection[str]
 ) -> Iterator[tuple[str, str]]:
     """Yield each `RESTANTE_*` variable that has no effect, with a message that says so."""

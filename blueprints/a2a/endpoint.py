@@ -68,14 +68,14 @@ def serve_a2a(agent_id: str) -> Response:
             None, 415, error=serialize_error(ContentTypeNotSupported(error.detail))
         )
     except A2AError as error:
-        encoded = ResponseEncoder(json_rpc.get_id(body), is_legacy).encode_error(error)
+        encoded = ResponseEncoder(json_rpc.find_id(body), is_legacy).encode_error(error)
         if is_legacy and request.headers.get("Accept") == MEDIA_TYPE:
             # A 0.3 client that asks for a stream does not read a JSON body.
             return Response(build_frame(encoded), content_type=MEDIA_TYPE, headers=HEADERS)
         return ApiResponse(encoded).to_flask()
     except json_rpc.RpcError as error:
         status = error.status if isinstance(error, json_rpc.ForeignOrigin) else 200
-        return json_rpc.respond(json_rpc.get_id(body), status, error=error.serialize())
+        return json_rpc.respond(json_rpc.find_id(body), status, error=error.serialize())
 
 
 def read_version() -> str:

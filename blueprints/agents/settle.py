@@ -39,7 +39,7 @@ from blueprints.api_common.auth import own_agent
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import ApiRequest, ApiResponse, Settled
 from blueprints.api_common.endpoint import Router, grouped, run_as_caller
-from blueprints.api_common.middleware import get_event_traceparent
+from blueprints.api_common.middleware import find_event_traceparent
 from blueprints.api_common.problems import serialize_problem
 from blueprints.api_common.raw_json import RawJson
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
@@ -228,7 +228,7 @@ class Question(AddressedPublication):
         if self.causation_id not in (None, encode_id(Prefix.EVENT, release.event_id)):
             problem = "must be the ID of the released event. Remove it."
             raise ValidationFailed.at("/ask/causation_id", problem)
-        trace = get_event_traceparent(call.http_request)
+        trace = find_event_traceparent(call.http_request)
         with point_to_ask():
             (ask,) = build_publications(
                 self, app_state().settings, agent_ids, path_agent_id=None, traceparent=trace

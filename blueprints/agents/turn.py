@@ -29,7 +29,7 @@ from blueprints.api_common.call import ApiRequest, ApiResponse
 from blueprints.api_common.endpoint import Router, run_as_caller
 from blueprints.api_common.fields import JSON_INT, MAX_INT64, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
-from blueprints.api_common.middleware import get_event_traceparent
+from blueprints.api_common.middleware import find_event_traceparent
 from blueprints.api_common.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
 from blueprints.api_common.problems import serialize_problem
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
@@ -186,7 +186,7 @@ def _build_publications(
             app_state().settings,
             agent_ids,
             path_agent_id=None,
-            traceparent=get_event_traceparent(call.http_request),
+            traceparent=find_event_traceparent(call.http_request),
             types_checked=types_checked,
         )
     except ValidationFailed as error:

@@ -143,7 +143,7 @@ def requires(access: Access) -> Callable[[View], View]:
     return decorator
 
 
-def get_access(view: Callable[..., Any]) -> Access | None:
+def find_access(view: Callable[..., Any]) -> Access | None:
     """Return the access rule that a view declares, or None if it declares none."""
     access: Access | None = getattr(view, _ACCESS_ATTRIBUTE, None)
     return access
@@ -151,7 +151,7 @@ def get_access(view: Callable[..., Any]) -> Access | None:
 
 def is_public(view: Callable[..., Any]) -> bool:
     """Return whether a view needs neither an access token nor a console session."""
-    access = get_access(view)
+    access = find_access(view)
     return access is None or bool(access.public_reason)
 
 
@@ -193,7 +193,7 @@ def confirm_now(caller: Caller) -> bool:
     return not caller.confirmed and app_state().authenticator.reload(caller)
 
 
-def get_caller(request: Request) -> Principal | None:
+def find_caller(request: Request) -> Principal | None:
     """Return the request's principal, or None if the request is not authenticated yet."""
     caller: Caller | None = request.environ.get(_CALLER_KEY)
     return None if caller is None else caller.principal
@@ -334,7 +334,7 @@ def _raw_target(environ: Environ) -> str:
     return target
 
 
-def get_header_lines(environ: Environ) -> Sequence[tuple[str, str]] | None:
+def find_header_lines(environ: Environ) -> Sequence[tuple[str, str]] | None:
     """Return the (name, value) of each header line as sent, or None on another WSGI server."""
     return getattr(environ.get("gunicorn.socket"), "raw_headers", None)
 
@@ -342,7 +342,7 @@ def get_header_lines(environ: Environ) -> Sequence[tuple[str, str]] | None:
 def _group_headers(environ: Environ) -> dict[str, Sequence[str]]:
     """Return each header's values. Our gunicorn worker keeps repeats apart, but WSGI joins them."""
     fields: defaultdict[str, list[str]] = defaultdict(list)
-    lines = get_header_lines(environ)
+    lines = find_header_lines(environ)
     if lines is None:
         for name, value in environ.items():
             if name.startswith("HTTP_"):
@@ -367,7 +367,7 @@ def audit_denial(error: engine_errors.RestanteError, request: Request) -> None:
 
 
 def _build_denial(error: engine_errors.RestanteError, request: Request) -> DeniedRequest | None:
-    principal = get_caller(request)
+    principal = find_caller(request)
     if principal is not None and isinstance(error, errors.SignatureError | errors.DigestError):
         # The caller has a valid token, but may not have the key.
         audit, name = build_audit_context(request, principal), type(error).__name__

@@ -147,7 +147,7 @@ class Endpoint:
         return function
 
 
-def get_endpoint(view: Callable[..., Any]) -> Endpoint | None:
+def find_endpoint(view: Callable[..., Any]) -> Endpoint | None:
     """Return the endpoint that a Flask view serves, or None for an ordinary view."""
     endpoint: Endpoint | None = getattr(view, _ENDPOINT_ATTRIBUTE, None)
     return endpoint

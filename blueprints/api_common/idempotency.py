@@ -82,7 +82,7 @@ def hash_request(call: ApiRequest, ignored_field: str | None = None) -> bytes:
     return request_hash(call.http_request.method, path, body)
 
 
-def get_request_key(call: ApiRequest) -> RequestKey | None:
+def find_request_key(call: ApiRequest) -> RequestKey | None:
     """Return the request's Idempotency-Key with a hash of the request, or None if it has none."""
     key = idempotency_key(call.http_request)
     return None if key is None else RequestKey(call.principal.id, hash_key(key), hash_request(call))

@@ -14,7 +14,7 @@ from flask import Request, current_app
 
 from blueprints.api_common.call import JSON, ApiRequest, ApiResponse, request_id
 from blueprints.api_common.endpoint import run_view
-from blueprints.api_common.middleware import PUBLISHED_KEY, get_event_traceparent, record_published
+from blueprints.api_common.middleware import PUBLISHED_KEY, find_event_traceparent, record_published
 from blueprints.api_common.parsing import CONTENT_KEY
 
 
@@ -53,7 +53,7 @@ def call_endpoint(
         "CONTENT_LENGTH": str(len(content)),
         "REMOTE_ADDR": outer.http_request.remote_addr,
         "HTTP_X_REQUEST_ID": request_id(outer.http_request),
-        "HTTP_TRACEPARENT": get_event_traceparent(outer.http_request),
+        "HTTP_TRACEPARENT": find_event_traceparent(outer.http_request),
         CONTENT_KEY: content,
         **{f"HTTP_{key.upper().replace('-', '_')}": value for key, value in headers.items()},
     }

@@ -90,7 +90,7 @@ def parse_body(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
         raise InvalidRequest(str(error)) from None
 
 
-def get_id(body: Mapping[str, Any]) -> int | str | None:
+def find_id(body: Mapping[str, Any]) -> int | str | None:
     """Return the message's id, or None if it has no valid one."""
     return body["id"] if type(body.get("id")) in (int, str) else None
 
@@ -101,14 +101,14 @@ def read_message(body: Mapping[str, Any]) -> Message:
         raise InvalidRequest('The field jsonrpc must be "2.0".')
     if type(body.get("method")) is not str:
         raise InvalidRequest("The field method must be a string.")
-    if "id" in body and get_id(body) is None:
+    if "id" in body and find_id(body) is None:
         raise InvalidRequest(
             "The field id must be a string or a 64-bit integer. Leave it out in a notification."
         )
     params = body.get("params")
     if params is not None and type(params) is not dict:
         raise InvalidRequest("The field params must be an object.")
-    return Message(get_id(body), body["method"], params or {})
+    return Message(find_id(body), body["method"], params or {})
 
 
 def respond(id: int | str | None, status: int, **outcome: Any) -> Response:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from flask import Flask, Request, Response, request, request_started
 
-from blueprints.api_common.auth import get_caller
+from blueprints.api_common.auth import find_caller
 from blueprints.api_common.call import request_id
 from blueprints.api_common.parsing import traceparent
 from restante.ids import Prefix, decode_id, encode_id
@@ -114,7 +114,7 @@ def _is_origin_allowed(http_request: Request, origin: str) -> bool:
     if http_request.path.startswith(MCP_PREFIXES):
         return origin in app_state().settings.mcp_origins
     tenant_ids = app_state().origins.tenants(origin)
-    principal = get_caller(http_request)
+    principal = find_caller(http_request)
     return bool(tenant_ids) if principal is None else principal.tenant_id in tenant_ids
 
 
@@ -126,7 +126,7 @@ def get_route(request: Request) -> str:
 def collect_log_fields(request: Request) -> dict[str, str]:
     """Return the request id and, if known, the ids of the tenant, the caller and the events."""
     fields = {"request_id": request_id(request)}
-    principal = get_caller(request)
+    principal = find_caller(request)
     if principal is not None:
         fields["tenant"] = encode_id(Prefix.TENANT, principal.tenant_id)
         fields[principal.kind.value] = principal.public_id
@@ -174,7 +174,7 @@ def _log_request(response: Response) -> Response:
     return response
 
 
-def get_event_traceparent(http_request: Request) -> str | None:
+def find_event_traceparent(http_request: Request) -> str | None:
     """Return the traceparent to store with events: the publisher's, or else the request span's."""
     return traceparent(http_request) or http_request.environ.get(_SPAN_TRACEPARENT_KEY)
 

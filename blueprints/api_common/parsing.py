@@ -17,7 +17,7 @@ from pydantic_core import ErrorDetails
 
 from blueprints.api_common import raw_json
 from blueprints.api_common.admission import read_admitted
-from blueprints.api_common.auth import get_header_lines
+from blueprints.api_common.auth import find_header_lines
 from blueprints.api_common.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
 from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
 from restante.accounts.names import (
@@ -290,7 +290,7 @@ def idempotency_key(request: Request) -> str | None:
         raise ValidationFailed.at("Idempotency-Key", "must be 1 to 128 visible ASCII characters")
     # WSGI joins repeated headers with a comma, but keys may contain one.
     if key is not None and "," in key:
-        names = [name.lower() for name, _ in get_header_lines(request.environ) or ()]
+        names = [name.lower() for name, _ in find_header_lines(request.environ) or ()]
         if names.count("idempotency-key") > 1:
             raise ValidationFailed.at(
                 "Idempotency-Key", "appears more than once. Send the header once."

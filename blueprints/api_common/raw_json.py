@@ -161,12 +161,12 @@ def _check_size(start: bytes, limit: int, before: bytes) -> None:
         raise PayloadTooLarge(
             f"A value has more than {limit} bytes. Send a smaller one, or store the data elsewhere "
             "and send its URL.",
-            pointer=_find_pointer(before),
+            pointer=_build_pointer(before),
             limit_bytes=limit,
         )
 
 
-def _find_pointer(before: bytes) -> str:
+def _build_pointer(before: bytes) -> str:
     """Return the JSON Pointer of the value that follows the start of a body."""
     pointer = ""
     with suppress(ValueError):

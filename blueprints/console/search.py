@@ -22,8 +22,8 @@ from restante.quarantine.error_search import ErrorMatch, search_errors
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate
-from restante.reporting.name_search import find_by_name
-from restante.reporting.search_terms import EventValues, find_event_values
+from restante.reporting.name_search import search_by_name
+from restante.reporting.search_terms import EventValues, load_event_values
 from restante_server.extensions import app_state, htmx
 
 blueprint = Blueprint("search", __name__)
@@ -94,7 +94,7 @@ def index(session: Session) -> ResponseReturnValue:
     if found := _find_id(session, request.args.get("q", "")[:MAX_URL_LENGTH]):
         return redirect(found[1].url, 303)
     token = request.args.get("page")
-    groups, scanned_to = _find_groups(session, query, MAX_RESULTS + 1, token)
+    groups, scanned_to = _search_groups(session, query, MAX_RESULTS + 1, token)
     texts = {result.text for results in groups.values() for result in results}
     if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
         return redirect(groups["Agents"][0].url, 303)
@@ -119,7 +119,7 @@ def suggestions(session: Session) -> ResponseReturnValue:
     if not htmx:
         return redirect(with_query(url_for("console.search.index"), {"q": query}), 303)
     found = _find_id(session, query)
-    groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)[0]
+    groups = {found[0]: [found[1]]} if found else _search_groups(session, query, MAX_SUGGESTIONS)[0]
     return render_template("console/_search_suggestions.html", q=query, groups=groups)
 
 
@@ -147,14 +147,14 @@ def _find_id(session: Session, text: str) -> tuple[str, Result] | None:
     return None
 
 
-def _find_groups(
+def _search_groups(
     session: Session, query: str, limit: int, token: str | None = None
 ) -> tuple[dict[str, list[Result]], EventKey | None]:
     """Return up to `limit` results of each kind by its title, and where the search of events ended."""
     if not query:
         return {}, None
     after = decode_position(session, current_user.admin, EventFilter(), token)
-    values = find_event_values(session, current_user.admin, query, limit=limit, after=after)
+    values = load_event_values(session, current_user.admin, query, limit=limit, after=after)
     groups = _iter_groups(session, query, limit, values)
     return {title: results for title, results in groups if results}, values.scanned_to
 
@@ -168,7 +168,7 @@ def _iter_groups(
         yield "Events", [Result(_build_url(Location(Prefix.EVENT, each)), each) for each in ids]
     for prefix in _NAMED:
         if current_user.can(_PAGES[prefix].permission):
-            named = find_by_name(session, admin, prefix, query, limit=limit)
+            named = search_by_name(session, admin, prefix, query, limit=limit)
             links = [Result(_build_url(Location(prefix, each.id)), each.name) for each in named]
             yield _PAGES[prefix].title, links
     for field, (title, endpoint) in _EVENT_VALUES.items():

@@ -58,7 +58,7 @@ def serve_mcp() -> Response:
         message = json_rpc.read_message(body)
         version = messages.select_version(message, request.headers)
     except json_rpc.RpcError as error:
-        return json_rpc.respond(json_rpc.get_id(body), error.status, error=error.serialize())
+        return json_rpc.respond(json_rpc.find_id(body), error.status, error=error.serialize())
     if message.id is None:
         return Response(status=202, headers=NO_STORE)
     try:

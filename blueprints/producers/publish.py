@@ -22,8 +22,8 @@ from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import ApiRequest, ApiResponse
 from blueprints.api_common.endpoint import BYTES_PER_EVENT, Router, grouped
-from blueprints.api_common.idempotency import get_request_key
-from blueprints.api_common.middleware import get_event_traceparent, record_published
+from blueprints.api_common.idempotency import find_request_key
+from blueprints.api_common.middleware import find_event_traceparent, record_published
 from blueprints.api_common.parsing import rewrite_pointers
 from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.producers.schemas import (
@@ -147,10 +147,10 @@ def handle_publish(
             body,
             app_state().settings,
             path_agent_id=path_agent_id,
-            traceparent=get_event_traceparent(call.http_request),
+            traceparent=find_event_traceparent(call.http_request),
             types_checked=precheck_types(messages),
         ),
-        key=get_request_key(call),
+        key=find_request_key(call),
     )
     try:
         events, call.replayed = _publish(call, request, sum(map(_estimate_size, messages)))
@@ -197,7 +197,9 @@ def _publish(
     return outcomes
 
 
-def get_last_available_at(session: Session, publications: Sequence[Publication]) -> datetime | None:
+def find_last_available_at(
+    session: Session, publications: Sequence[Publication]
+) -> datetime | None:
     """Return when the last publication becomes available, or None if none is scheduled."""
     if all(p.available_at is None and not p.delay_seconds for p in publications):
         return None

@@ -10,10 +10,10 @@ from sqlalchemy.orm import Session
 
 from blueprints.api_common.auth import public, requires
 from restante.errors import CommitsLost, RestanteError
+from restante.inbox.readiness import is_writable
 from restante.inbox.timers import oldest_due
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
-from restante.storage.readiness import is_writable
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("health", __name__)

@@ -18,7 +18,7 @@ from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from blueprints.api_common.auth import public, requires
-from blueprints.api_common.endpoint import Endpoint, get_endpoint
+from blueprints.api_common.endpoint import Endpoint, find_endpoint
 from blueprints.api_common.problems import (
     MEDIA_TYPE,
     PROBLEM_TYPES,
@@ -329,7 +329,7 @@ def list_endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
     """Return the (OpenAPI path, operation id, endpoint) of each endpoint, in route order."""
     entries = []
     for rule in app.url_map.iter_rules():
-        endpoint = get_endpoint(app.view_functions[rule.endpoint])
+        endpoint = find_endpoint(app.view_functions[rule.endpoint])
         if endpoint is not None:
             path = _URL_VARIABLE.sub(r"{\1}", rule.rule)
             entries.append((path, rule.endpoint.partition(".")[2], endpoint))

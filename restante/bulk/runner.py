@@ -55,7 +55,7 @@ def check_canary(session: Session, job: BulkJob) -> dict[str, Any]:
     """Check the canary, and return column values that make the job wait, resume or stop."""
     now, sent_at = database_now(session), not_null(job.canary_sent_at)
     try:
-        event = rows.find_event(session, not_null(job.canary_id), without=CONTENT_COLUMNS)
+        event = rows.get_event(session, not_null(job.canary_id), without=CONTENT_COLUMNS)
     except NotFound:
         return _stop(job, StopReason.FAILED, now)
     if event.state is State.COMPLETED:

@@ -140,7 +140,7 @@ def read_assignment(
 
 def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
     try:
-        found = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+        found = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
     except NotFound:
         return None
     return STATUS_BY_STATE[effective_state(found.row, now)]

@@ -30,11 +30,11 @@ from restante.inbox import reports, waiting
 from restante.inbox.cancel import withdraw
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
-from restante.inbox.publishing.hops import LOOP_REASON, check_hops, find_parents
+from restante.inbox.publishing.hops import LOOP_REASON, check_hops, load_parents
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
-from restante.inbox.rows import find_event
+from restante.inbox.rows import get_event
 from restante.lifecycle import CANCEL_REQUESTED, State
 from restante.models.coordination import (
     Assignment,
@@ -113,7 +113,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     publication = _build_publication(
         work, (), correlation_id=encode_id(Prefix.ASSIGNMENT, assignment_id)
     )
-    hops, _ = find_parents(session, producer, [publication]).count_hops(publication)
+    hops, _ = load_parents(session, producer, [publication]).count_hops(publication)
     is_loop = check_hops(hops, project) is not None
     if chosen is not None:
         publication.recipients = (chosen.agent_id,)
@@ -182,7 +182,7 @@ def watch_assignment(
     row = get_assignment(session, caller, assignment_id)
     if row.state != AssignmentState.ASSIGNED:
         return None
-    event = find_event(session, not_null(row.event_id), without=CONTENT_COLUMNS)
+    event = get_event(session, not_null(row.event_id), without=CONTENT_COLUMNS)
     now = database_now(session)
     if recheck := waiting.run_timer_if_due(session, event, now):
         return recheck

@@ -90,7 +90,7 @@ def load_orphaned_notices(
     found = {}
     for event_id, original_id in orphans.items():
         with suppress(NotFound):
-            payload = rows.find_event(session, event_id).row.payload or session.scalar(
+            payload = rows.get_event(session, event_id).row.payload or session.scalar(
                 select(KeptPayload.payload).where(KeptPayload.event_id == event_id)
             )
             if payload and read_recipient(payload) == recipient:
@@ -181,7 +181,7 @@ def _load(session: Session, event_ids: Collection[bytes]) -> dict[bytes, rows.Lo
     events = {}
     for event_id in sorted(event_ids):
         try:
-            events[event_id] = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+            events[event_id] = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
         except NotFound:
             continue  # It has left the archive.
     return events

@@ -94,11 +94,11 @@ def erase_event(
     """
     admin.require(Permission.DATA_ERASE)
     tenant_id = admin.tenant_id
-    event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    event = rows.get_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
     erased = erase(session, tenant_id, admin.audit.actor.label, event_ids=[event.event_id])
     public_id = encode_id(Prefix.EVENT, event.event_id)
     admin.record(session, Action.EVENT_ERASE, public_id, reason=reason)
-    row = rows.find_event(session, event.event_id, without=CONTENT_COLUMNS).row
+    row = rows.get_event(session, event.event_id, without=CONTENT_COLUMNS).row
     state = effective_state(row, database_now(session))
     copies = [encode_id(Prefix.EVENT, other) for other in erased if other != event.event_id]
     return ErasedEvent(public_id, STATUS_BY_STATE[state], copies)
@@ -163,7 +163,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
 
 def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
     """Erase what a delivery report has copied, but still let it reach its recipient."""
-    payload = rows.find_event(session, notice.event_id).row.payload
+    payload = rows.get_event(session, notice.event_id).row.payload
     envelope = orjson.loads(notice.row.envelope)
     # The `unread_escalation` events of older versions are notices too, but have no outcome.
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:

@@ -67,7 +67,7 @@ def save_answer(
 def erase_question(session: Session, question: rows.LocatedEvent) -> None:
     """Delete the asker's copy of a question, of its result and of the person who answered."""
     if asker := lock_asker(session, question.event_id, question.row.envelope):
-        answer = rows.find_event(session, asker.event_id).row.answer
+        answer = rows.get_event(session, asker.event_id).row.answer
         erased = answer and orjson.dumps(parse_without_result(answer) | {"answered_by": None})
         _update_content(session, asker, question=None, answer=erased)
 

@@ -45,7 +45,7 @@ def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> 
     """
     if not actor.has(TenantScope.EVENTS_CANCEL) and not actor.allowed_projects(ScopeAction.PUBLISH):
         raise InsufficientScope(TenantScope.EVENTS_CANCEL)
-    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+    event = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
     check_visible(session, actor, event, TenantScope.EVENTS_CANCEL)
     return withdraw(session, event_id, actor=actor.public_id, reason=reason)
 
@@ -55,7 +55,7 @@ def cancel_as_admin(
 ) -> str:
     """Cancel any event of an administrator's tenant like `cancel`, and write an audit entry."""
     admin.require(Permission.EVENTS_CANCEL)
-    event = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    event = rows.get_tenant_event(session, admin.tenant_id, event_id)
     actor = admin.audit.actor
     status = withdraw(session, event.event_id, actor=actor.label, reason=reason)
     target = encode_id(Prefix.EVENT, event.event_id)
@@ -68,7 +68,7 @@ def withdraw(session: Session, event_id: bytes, *, actor: str, reason: str) -> s
     locked = locks.lock_by_id(session, [event_id])
     if transitions.apply_trigger(session, locked, Trigger.CANCEL, note=reason, actor=actor):
         return Status.CANCELLED
-    row = locked.rows.get(event_id) or rows.find_event(session, event_id).row
+    row = locked.rows.get(event_id) or rows.get_event(session, event_id).row
     if (state := lifecycle.effective_state(row, locked.now)) is not State.CLAIMED:
         raise EventFinal.with_status(STATUS_BY_STATE[state])
     transitions.request_cancel(session, row, locked.now, note=reason, actor=actor)
@@ -122,7 +122,7 @@ def cancel_for_removal(
     queries = select_unsettled(recipient_id, database_now(session))
     found = union_all(*(query.limit(limit).subquery().select() for query in queries))
     if not (event_ids := session.scalars(found.limit(limit)).all()):
-        unreported = lapses.find_unreported(session, recipient_id)[:limit]
+        unreported = lapses.list_unreported(session, recipient_id)[:limit]
         transitions.report_quarantines(session, unreported)
         return 0 if unreported else None
     locked, note = locks.lock_by_id(session, event_ids), lifecycle.RECIPIENT_REMOVED

@@ -55,7 +55,7 @@ def deliver_now(
     """
     admin.require(Permission.EVENTS_REDRIVE)
     tenant_id = admin.tenant_id
-    event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    event = rows.get_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
     if event.state is State.SCHEDULED:
         was_waiting = _append_scheduled(session, event)
     else:

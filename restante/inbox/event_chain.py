@@ -43,7 +43,7 @@ def load_chain(
     chain: list[ChainEntry] = []
     while event_id is not None and len(chain) < limit:
         try:
-            found = rows.find_tenant_event(
+            found = rows.get_tenant_event(
                 session, admin.tenant_id, event_id, without=CONTENT_COLUMNS
             )
         except NotFound:

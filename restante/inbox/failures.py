@@ -23,7 +23,7 @@ from restante.lifecycle import FINAL_STATES, RELEASE_LOOP, LockedEvent, State
 from restante.models.inbox import EventFailure
 from restante.storage.clock import format_timestamp
 from restante.storage.loading import insert_many
-from restante.storage.lookups import find_tenant_ids
+from restante.storage.lookups import load_tenant_ids
 
 MAX_MESSAGE_LENGTH = 2_000
 MAX_CODE_LENGTH = 128
@@ -119,7 +119,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     event_ids = [item.event.event_id for item in failed if item.attempt]
     known = set(session.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
     recipient_ids = list({item.event.recipient_id for item in failed})
-    tenant_ids = find_tenant_ids(session, recipient_ids)
+    tenant_ids = load_tenant_ids(session, recipient_ids)
     for event, failure, attempt, quarantine_reason, may_be_undone in failed:
         if may_be_undone and not quarantine_reason and event.event_id in known:
             continue
@@ -207,7 +207,7 @@ def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) ->
     session.execute(_UPDATE_FAILURE, {"event": event_id, "superseded_by": replacement_id})
 
 
-def get_superseded_by(session: Session, event_id: bytes) -> bytes | None:
+def find_superseded_by(session: Session, event_id: bytes) -> bytes | None:
     """Return the id of the event that replaced this one, or None."""
     query = select(EventFailure.superseded_by).filter_by(event_id=event_id)
     return session.scalar(query)

@@ -108,13 +108,13 @@ def mark_reported(session: Session, event_id: bytes) -> bool:
     return bool(change_rows(session, statement.values(report_at=None)))
 
 
-def find_overdue(session: Session, now: datetime) -> Sequence[bytes]:
+def list_overdue(session: Session, now: datetime) -> Sequence[bytes]:
     """Return the ids of one batch of events whose quarantine is due to be reported."""
     query = _UNREPORTED.where(LeaseLapse.report_at <= now).order_by(LeaseLapse.report_at)
     return session.scalars(query).all()
 
 
-def find_unreported(
+def list_unreported(
     session: Session, recipient_id: bytes, consumer: str | None = None
 ) -> Sequence[bytes]:
     """Return the ids of one batch of events in an unreported quarantine, of any or one consumer."""

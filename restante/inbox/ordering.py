@@ -253,7 +253,7 @@ def _make_head(key: LockedKey, row: BlockedEventRow | LockedEvent) -> NewHead:
     return NewHead(row, key.fence - row.claim_generation, gap)
 
 
-def find_holding_projects(session: Session, project_ids: Collection[bytes]) -> set[bytes]:
+def list_holding_projects(session: Session, project_ids: Collection[bytes]) -> set[bytes]:
     """Return those projects in which a quarantined event stays the head of its key."""
     if not project_ids:
         return set()

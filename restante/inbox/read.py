@@ -108,7 +108,7 @@ def read_event(session: Session, agent: Principal, event_id: bytes) -> bytes:
     """Return one event as JSON, even if it is scheduled or archived. Raises NotFound."""
     projects = {p.id for p in agent.require_any(ScopeAction.READ)}
     refresh_summary(session, agent, agent.allowed_projects(ScopeAction.READ))
-    event = rows.find_event(session, event_id)
+    event = rows.get_event(session, event_id)
     if event.recipient_id != agent.id or event.project_id not in projects:
         raise NotFound
     return serialize_event_detail(session, event, database_now(session))

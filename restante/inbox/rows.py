@@ -4,7 +4,7 @@ Statements that lock or update events force the index of the key that they searc
 small or its statistics are old, the optimiser may otherwise pick another index that starts with the
 recipient. It would then lock all rows of the inbox and wait for other transactions.
 
-`find_event` finds an event in any of its three tables: inbox, scheduled or archived.
+`get_event` finds an event in any of its three tables: inbox, scheduled or archived.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ _ENVELOPES: tuple[AnySelect, ...] = (
 _OWNER = select(Inbox.tenant_id).filter_by(recipient_id=bindparam("recipient"))
 
 
-def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> LocatedEvent:
+def get_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> LocatedEvent:
     """Find an event in any table, or raise NotFound. The caller checks tenant and project.
 
     `without` names large columns that the caller does not need. Every loop should pass it.
@@ -152,13 +152,13 @@ def _lookups(without: tuple[str, ...]) -> list[tuple[str, AnySelect]]:
     return [(table, without_columns(query, without)) for table, query in queries]
 
 
-def find_tenant_event(
+def get_tenant_event(
     session: Session, tenant_id: bytes, event_id: bytes | None, *, without: tuple[str, ...] = ()
 ) -> LocatedEvent:
     """Find one of a tenant's events. Raises NotFound if it is unknown or another tenant's."""
     if event_id is None:
         raise NotFound
-    event = find_event(session, event_id, without=without)
+    event = get_event(session, event_id, without=without)
     owner = session.execute(_OWNER, {"recipient": event.recipient_id})
     if owner.scalar() != tenant_id:
         raise NotFound

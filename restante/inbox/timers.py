@@ -84,7 +84,7 @@ def due_inboxes(
     rows = session.execute(leases.order_by(LeaseEntry.recipient_id).limit(limit))
     found = {row.recipient_id for row in rows}
     for table in (TimerEntry.__table__, ScheduledEvent.__table__):
-        found |= _find_due_inboxes(session, table, now, limit, skip_tenants)
+        found |= _list_due_inboxes(session, table, now, limit, skip_tenants)
     return sorted(r for r in found if r > after)[:limit]
 
 
@@ -110,7 +110,7 @@ def _select_due_leases(now: datetime) -> Select[bytes, datetime]:
     )
 
 
-def _find_due_inboxes(
+def _list_due_inboxes(
     session: Session, table: Table, now: datetime, limit: int, skip_tenants: Sequence[bytes]
 ) -> set[bytes]:
     """Find inboxes by their oldest due timers. Each round skips the inboxes found so far."""

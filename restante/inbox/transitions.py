@@ -397,7 +397,7 @@ def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.Lo
     if not keyed:
         return
     quarantined = [change.row for change in _in_state(keyed, State.QUARANTINED)]
-    holding = ordering.find_holding_projects(session, {row.project_id for row in quarantined})
+    holding = ordering.list_holding_projects(session, {row.project_id for row in quarantined})
     leaving = [change.row for change in _in_state(keyed, *FINAL_STATES)]
     leaving += [row for row in quarantined if row.project_id not in holding]
     joining = [

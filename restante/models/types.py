@@ -26,7 +26,7 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects import mysql
 from sqlalchemy.orm import QueryableAttribute
-from sqlalchemy.types import BINARY, NullType, TypeEngine
+from sqlalchemy.types import BINARY, TypeEngine
 
 T = TypeVar("T")
 
@@ -57,24 +57,6 @@ def ascii_text(length: int) -> TypeEngine[str]:
     return String(length).with_variant(
         mysql.VARCHAR(length, charset="ascii", collation="ascii_bin"), "mysql", "mariadb"
     )
-
-
-class ConvertedType(TypeDecorator[Any]):
-    """The type of a selected column whose values pass through `convert`. NULL becomes `if_null`.
-
-    It is for queries only. See `restante.storage.loading`.
-    """
-
-    impl = NullType
-    cache_ok = True
-
-    def __init__(self, convert: Callable[[Any], Any], if_null: Any) -> None:
-        super().__init__()
-        self.convert, self.if_null = convert, if_null
-
-    def process_result_value(self, value: Any, dialect: Dialect) -> Any:
-        """Convert a value from the driver."""
-        return self.if_null if value is None else self.convert(value)
 
 
 class ConvertedText(TypeDecorator[T]):

@@ -18,7 +18,7 @@ from restante.models.inbox import Presence
 from restante.models.types import Instant
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
-from restante.storage.lookups import find_tenant_ids
+from restante.storage.lookups import load_tenant_ids
 
 WRITE_INTERVAL_SECONDS = 10.0
 """The minimum time between one process's writes to an agent's row."""
@@ -76,7 +76,7 @@ def write_presence(
     values = {"recipients": sorted(recipient_ids), "now": now, "slept_by": now - SLEEP_GAP}
     if change_rows(session, statement, values) == len(recipient_ids):
         return
-    tenants = find_tenant_ids(session, list(recipient_ids))
+    tenants = load_tenant_ids(session, list(recipient_ids))
     rows = [
         {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
         | dict.fromkeys(("woke_at", "requested_at"), now if activity else None)

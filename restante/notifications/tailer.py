@@ -53,7 +53,7 @@ class Tailer:
         position, as after a restore.
         """
         # On an idle server, this is the only statement. It costs a third less than a range query.
-        highest = find_last_id(session)
+        highest = load_last_id(session)
         if self._last_id is None or highest < self._last_id:
             self._gaps.clear()
             self._skip_to(session, highest, after=0)
@@ -115,7 +115,7 @@ def _count_rows(session: Session, condition: ColumnElement[bool]) -> int | None:
         return None
 
 
-def find_last_id(session: Session) -> int:
+def load_last_id(session: Session) -> int:
     """Return the id of the newest notification, or 0 if there is none."""
     return session.scalar(_MAX_ID) or 0
 

@@ -33,8 +33,8 @@ from restante.models.inbox import (
 from restante.models.members import MemberChannel, MemberSession
 from restante.models.notifications import Node
 from restante.models.stats import Sample, TenantHistory
+from restante.reporting.stats.samples import delete_samples_after
 from restante.storage.clock import CLOCK_TOLERANCE, clock_offset, database_now, utc_now_plus
-from restante.storage.loading import change_rows
 
 BATCH_SIZE = 200
 
@@ -71,7 +71,7 @@ def delete_future_samples(session: Session) -> int:
     if not session.scalar(select(exists().where(Sample.sampled_at > horizon))):
         return 0
     session.execute(delete(TenantHistory).where(TenantHistory.slot_at > horizon))
-    return change_rows(session, delete(Sample).where(Sample.sampled_at > horizon))
+    return delete_samples_after(session, horizon)
 
 
 def reset_column(session: Session, column: QueryableAttribute[Any]) -> int:

@@ -65,7 +65,7 @@ def amend(
     inbox = lock_inboxes(session, [found.recipient_id])[found.recipient_id]
     locked = redrive.lock_quarantined(session, found)
     row = locked.rows[event_id]
-    if failures.get_superseded_by(session, event_id) is not None:
+    if failures.find_superseded_by(session, event_id) is not None:
         raise redrive.Superseded
     if row.claim_only:
         raise AssignmentNotAmendable

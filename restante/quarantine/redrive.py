@@ -64,7 +64,7 @@ def redrive(
     # Lock order: the inbox row (for its pending count), the ordering key, then the event.
     lock_inboxes(session, [found.recipient_id])
     locked = lock_quarantined(session, found)
-    if failures.get_superseded_by(session, event_id) is not None:
+    if failures.find_superseded_by(session, event_id) is not None:
         raise Superseded
     check_recipient_exists(session, found.recipient_id)
     if not force:
@@ -117,7 +117,7 @@ def _count_settled_after(session: Session, key: ordering.LockedKey, position: in
 
 def get_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:
     """Locate a tenant's event. Raise NotFound, or NotQuarantined if it is not in an inbox."""
-    found = rows.find_tenant_event(session, tenant_id, event_id)
+    found = rows.get_tenant_event(session, tenant_id, event_id)
     if found.table != "agent_inbox":
         raise NotQuarantined
     return found

@@ -64,10 +64,10 @@ def republish(
     """
     admin.require(Permission.EVENTS_REDRIVE)
     tenant_id, actor = admin.tenant_id, admin.audit.actor
-    recipient_id = rows.find_tenant_event(session, tenant_id, event_id).recipient_id
+    recipient_id = rows.get_tenant_event(session, tenant_id, event_id).recipient_id
     inbox = lock_inboxes(session, [recipient_id])[recipient_id]
     # Read it again under the lock, which a concurrent republish holds until it commits.
-    found = rows.find_tenant_event(session, tenant_id, event_id)
+    found = rows.get_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
     copy_id, now = new_id(), database_now(session)
     publish_correction(

@@ -32,7 +32,7 @@ from restante.inbox.leasing.report_locks import find_report_inbox
 from restante.inbox.leasing.settle import Ack, settle_one
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.follow_ups import find_conversation_id
+from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
 from restante.models.accounts import Client, ClientStatus
 from restante.models.members import Member
@@ -154,7 +154,7 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
     """
     event, agent = _get_question(session, person, event_id)
     timers.run_due(session, agent.id, nowait=True)
-    event = rows.find_event(session, event.event_id)
+    event = rows.get_event(session, event.event_id)
     row, payload, envelope = event.row, event.row.payload, orjson.loads(event.row.envelope)
     if event.state is State.COMPLETED:
         payload = load_kept_payload(session, event.event_id)
@@ -164,7 +164,7 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
         inbox=agent,
         state=_get_state(row, agent, database_now(session)),
         envelope=envelope,
-        conversation_id=find_conversation_id(session, event.event_id, envelope),
+        conversation_id=get_conversation_id(session, event.event_id, envelope),
         available_at=getattr(row, "not_before", None) or row.available_at,
         expires_at=row.expires_at,
         # An erased scheduled event has the payload `null`.
@@ -207,7 +207,7 @@ def answer_question(
         if session.execute(repeated).first() is None:
             raise QuestionClosed
         return
-    stored = rows.find_event(session, row.event_id).row
+    stored = rows.get_event(session, row.event_id).row
     content = parse_question(stored.payload, orjson.loads(stored.envelope))
     value = _build_value(session, content, reply)
     result = b'{"decision":"%b","value":%b}' % (reply.decision.encode(), value)
@@ -239,7 +239,7 @@ def _get_question(
     session: Session, person: Member, event_id: bytes | None
 ) -> tuple[rows.LocatedEvent, Client]:
     tenant_id = not_null(person.tenant_id)
-    event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
+    event = rows.get_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
     if not is_answerer(session, person.id, event.recipient_id):
         raise NotAnAnswerer
     return event, load_agent(session, tenant_id, event.recipient_id)

@@ -100,7 +100,7 @@ def load_causes(
         if (cause_id := decode_id(Prefix.EVENT, question["causation_id"] or "")) is None:
             continue
         with suppress(NotFound):
-            event = rows.find_event(session, cause_id, without=CONTENT_COLUMNS)
+            event = rows.get_event(session, cause_id, without=CONTENT_COLUMNS)
             if encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
                 envelope = orjson.loads(event.row.envelope)
                 title = None if is_redacted else envelope.get("title")
@@ -176,7 +176,7 @@ def list_open(
     if (after := _decode_position(session, key, token)) is not None:
         queue = [item for item in queue if item > after]
     page, next_token = pagination.paginate(session, key, queue, limit, list)
-    events = (rows.find_event(session, item.event_id) for item in page)
+    events = (rows.get_event(session, item.event_id) for item in page)
     questions = [_build_open(event) for event in events if event.row.payload is not None]
     return pagination.Page(questions, next_token)
 

@@ -298,7 +298,7 @@ def load_alerts(
         paused_schedules=list_self_paused(session, admin, limit=MAX_PRODUCERS),
         callbacks=list_unhealthy(session, admin),
         stopped_jobs=list_stopped_jobs(session, admin, limit=MAX_STOPPED_JOBS),
-        growth=find_growing_inboxes(session, overviews),
+        growth=load_growing_inboxes(session, overviews),
         unroutable=count_unroutable(session, admin) if unroutable is None else unroutable,
         suspended=review(status=CallbackStatus.SUSPENDED).items,
         to_approve=review(status=CallbackStatus.PENDING_APPROVAL).items if can_approve else (),
@@ -366,7 +366,7 @@ MIN_GROWTH = 100
 MIN_GROWTH_RATIO = 0.2
 
 
-def find_growing_inboxes(
+def load_growing_inboxes(
     session: Session, overviews: Sequence[inbox_reports.InboxOverview]
 ) -> dict[str, int]:
     """Return the growth in pending events over 15 minutes, by the agent's public id.

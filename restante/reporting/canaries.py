@@ -41,7 +41,7 @@ class Canary:
 def load_canary(session: Session, admin: AdminCaller, job: BulkJob) -> Canary | None:
     """Return the job's test event, or None if it has not sent one or the event was deleted."""
     try:
-        event = rows.find_tenant_event(
+        event = rows.get_tenant_event(
             session, admin.tenant_id, job.canary_id, without=CONTENT_COLUMNS
         )
     except NotFound:

@@ -184,7 +184,7 @@ def load_thread(
     )
     events = [
         event_detail.summarize_event(found, now)
-        for found in _find_events(session, ids[:limit], CONTENT_COLUMNS)
+        for found in _iter_events(session, ids[:limit], CONTENT_COLUMNS)
     ]
     listed_ids = {event.event_id for event in events}
     children: dict[str | None, list[event_detail.EventSummary]] = {}
@@ -215,7 +215,7 @@ class ConversationIds:
         self._named: list[bytes] = []
         if (named_id := decode_id(Prefix.EVENT, correlation_id)) is not None:
             with suppress(NotFound):
-                rows.find_tenant_event(session, tenant_id, named_id, without=CONTENT_COLUMNS)
+                rows.get_tenant_event(session, tenant_id, named_id, without=CONTENT_COLUMNS)
                 self._named = [named_id]
 
     def first(self, limit: int, *, start: bytes | None = None) -> list[bytes]:
@@ -238,13 +238,13 @@ class ConversationIds:
         return min(cap, self._connection.execute(query).scalar_one() + len(self._named))
 
 
-def _find_events(
+def _iter_events(
     session: Session, event_ids: list[bytes], without: tuple[str, ...]
 ) -> Iterator[rows.LocatedEvent]:
     """Yield the events that still exist."""
     for event_id in event_ids:
         with suppress(NotFound):
-            yield rows.find_event(session, event_id, without=without)
+            yield rows.get_event(session, event_id, without=without)
 
 
 def _load_messages(
@@ -252,7 +252,7 @@ def _load_messages(
 ) -> list[Message]:
     """Load the events that still exist. Their contents are left out if `rules` is None."""
     messages = []
-    for found in _find_events(session, event_ids, CONTENT_COLUMNS if rules is None else ()):
+    for found in _iter_events(session, event_ids, CONTENT_COLUMNS if rules is None else ()):
         row, event = found.row, event_detail.summarize_event(found, now)
         envelope = orjson.loads(row.envelope)
         error = failures.load_last_failure(session, found.event_id).error

@@ -24,7 +24,7 @@ from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import failures, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
-from restante.inbox.publishing.follow_ups import find_conversation_id
+from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
 from restante.models.sources import Scheme
@@ -93,7 +93,7 @@ class EventDetail(EventSummary):
 def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) -> EventDetail:
     """Return the metadata of one of the tenant's events, or raise NotFound."""
     admin.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    found = rows.get_tenant_event(session, admin.tenant_id, event_id)
     row = found.row
     failure = failures.load_last_failure(session, found.event_id)
     summary = summarize_event(found, database_now(session))
@@ -110,7 +110,7 @@ def inspect_event(session: Session, admin: AdminCaller, event_id: bytes | None) 
     return EventDetail(
         **asdict(summary),
         envelope=envelope,
-        conversation_id=find_conversation_id(session, found.event_id, envelope),
+        conversation_id=get_conversation_id(session, found.event_id, envelope),
         max_attempts=row.max_attempts,
         consumer=getattr(row, "consumer", None) if is_claimed else None,
         available_at=row.available_at,
@@ -166,7 +166,7 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
         NotFound: The tenant has no such event.
     """
     admin.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    found = rows.get_tenant_event(session, admin.tenant_id, event_id)
     content = load_content(session, found, load_redacted_paths(session, admin))
     trace = _load_trace(session, found)
     stored = (trace, *(getattr(found.row, name, None) for name in ("result", "progress")))
@@ -193,7 +193,7 @@ def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -
         PermissionDenied: Redaction rules apply to the administrator.
     """
     admin.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, admin.tenant_id, event_id)
+    found = rows.get_tenant_event(session, admin.tenant_id, event_id)
     if load_redacted_paths(session, admin):
         admin.require(Permission.PAYLOADS_UNREDACTED)
     payload = _load_payload(session, found)
@@ -203,7 +203,7 @@ def read_payload(session: Session, admin: AdminCaller, event_id: bytes | None) -
 
 def load_result(session: Session, admin: AdminCaller, event_id: bytes | None) -> bytes | None:
     """Return an event's result without redaction. The caller checks the rules and audits the read."""
-    found = rows.find_tenant_event(session, admin.tenant_id, event_id, without=("payload",))
+    found = rows.get_tenant_event(session, admin.tenant_id, event_id, without=("payload",))
     return getattr(found.row, "result", None)
 
 
@@ -220,7 +220,7 @@ def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -
     Like a title, the URL needs no audited read, and any redaction rule withholds it.
     """
     raw_id = decode_id(Prefix.EVENT, event_id)
-    found = rows.find_tenant_event(session, admin.tenant_id, raw_id)
+    found = rows.get_tenant_event(session, admin.tenant_id, raw_id)
     is_webhook = orjson.loads(found.row.envelope)["producer"]["kind"] == "source"
     if is_webhook and not load_redacted_paths(session, admin):
         with suppress(orjson.JSONDecodeError):

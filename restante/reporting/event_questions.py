@@ -67,7 +67,7 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
 
 
 def _load(session: Session, event_id: bytes, now: datetime) -> AskedQuestion:
-    found, answer = rows.find_event(session, event_id), find_answer(session, event_id)
+    found, answer = rows.get_event(session, event_id), find_answer(session, event_id)
     summary, row = summarize_event(found, now), found.row
     if answer is None or row.result is None:
         text = row.payload and parse_question(row.payload, orjson.loads(row.envelope)).summary

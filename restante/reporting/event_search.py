@@ -86,7 +86,7 @@ def list_tenant_events(
         PageTokenInvalid: The token does not belong to this list.
     """
     after = decode_position(session, admin, filters, token)
-    found = find_matches(session, admin, filters, limit=limit, after=after)
+    found = search_matches(session, admin, filters, limit=limit, after=after)
     return EventPage(
         load_events(session, filters, found.keys),
         encode_position(session, admin, filters, found.resume_after),
@@ -94,7 +94,7 @@ def list_tenant_events(
     )
 
 
-def find_matches(
+def search_matches(
     session: Session,
     admin: AdminCaller,
     filters: EventFilter,
@@ -244,7 +244,7 @@ def _list_key(admin: AdminCaller, filters: EventFilter) -> tuple[str, ...]:
 def load_events(
     session: Session, filters: EventFilter, keys: Sequence[EventKey]
 ) -> list[ListedEvent]:
-    """Load the events that `find_matches` has found, leaving out those that have moved since."""
+    """Load the events that `search_matches` has found, leaving out those that have moved since."""
     if not keys:
         return []
     table, query = InboxEvent.__table__, _EVENTS

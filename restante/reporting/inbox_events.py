@@ -130,7 +130,7 @@ def list_events(
     unnumbered: Sequence[Any] = []
     if not isinstance(after, list) or newest_first:
         part = page._replace(after=after if isinstance(after, int) else None)
-        numbered = _load_events(session, part, _find_numbers(session, states, part))
+        numbered = _load_events(session, part, _list_numbers(session, states, part))
     if not isinstance(after, int) or not newest_first:
         part = page._replace(after=after if isinstance(after, list) else None)
         unnumbered = _load_unnumbered(session, statuses, part)
@@ -220,7 +220,7 @@ def _select_numbers(session: Session, recipient_id: bytes, *states: State) -> An
     return select(union_all(*parts).subquery())
 
 
-def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
+def _list_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
     """Return the sequence numbers of the next events in these states."""
     query = _select_numbers(session, page.recipient_id, *states)
     number = query.selected_columns.sequence_number

@@ -55,7 +55,7 @@ _COLUMNS = {
 }
 
 
-def find_by_name(
+def search_by_name(
     session: Session, admin: AdminCaller, prefix: Prefix, text: str, *, limit: int
 ) -> list[NamedResource]:
     """Return up to `limit` resources of one kind whose name contains `text`, closest first.

@@ -98,7 +98,7 @@ def search_payloads(
         lambda session: event_search.decode_position(session, admin, filters, token)
     )
     found = database.run(
-        lambda session: event_search.find_matches(
+        lambda session: event_search.search_matches(
             session, admin, filters, limit=MAX_EVENTS, after=after
         )
     )

@@ -53,7 +53,7 @@ def rank_matches(text: str, values: Iterable[str]) -> list[str]:
     )
 
 
-def find_event_values(
+def load_event_values(
     session: Session,
     admin: AdminCaller,
     text: str,

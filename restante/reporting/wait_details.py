@@ -52,7 +52,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
     details, event, agent = WaitDetails(wait), wait.first, wait.facts.agent
     match wait.reason:
         case WaitReason.ANSWER:
-            question = rows.find_event(session, event.question_id, without=CONTENT_COLUMNS)
+            question = rows.get_event(session, event.question_id, without=CONTENT_COLUMNS)
             details.other = summarize_event(question, wait.facts.summary.now)
             details.asked = load_agent(session, tenant_id, question.recipient_id)
         case WaitReason.PERSON:
@@ -62,7 +62,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
             if error and error["at"] >= format_timestamp(event.claimed_at):
                 details.error = error
         case WaitReason.ORDERING_KEY if head_id := _find_head(session, event):
-            head = rows.find_event(session, head_id, without=CONTENT_COLUMNS)
+            head = rows.get_event(session, head_id, without=CONTENT_COLUMNS)
             details.other = summarize_event(head, wait.facts.summary.now)
         case WaitReason.ACCESS | WaitReason.AGENT:
             projects = load_projects(session, tenant_id).values()

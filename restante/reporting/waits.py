@@ -124,7 +124,7 @@ def get_receipt_with_reason(session: Session, producer: Principal, event_id: byt
 
 def find_wait(session: Session, tenant_id: bytes, event_id: bytes) -> Wait | None:
     """Return why one of a tenant's events waits, or None if it is not scheduled or pending."""
-    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+    event = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
     (facts,) = _load_facts(session, tenant_id, [load_agent(session, tenant_id, event.recipient_id)])
     reason = decide_reason(event.row, facts)
     return None if reason is None else Wait(reason, facts, event.row)

@@ -15,7 +15,7 @@ _TENANT_IDS = select(Inbox.recipient_id, Inbox.tenant_id).where(
 )
 
 
-def find_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, bytes]:
+def load_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, bytes]:
     """Return the tenant id of each recipient that has an inbox, by recipient id."""
     rows = session.execute(_TENANT_IDS, {"recipients": list(recipient_ids)})
     return {row.recipient_id: row.tenant_id for row in rows}

@@ -36,7 +36,7 @@ def check(engine: Engine, migrations: Path) -> None:
     """
     found, wanted = revision(engine), newest(migrations)
     is_newer = is_later(found, migrations)
-    if is_newer and (missing := find_missing(engine)):
+    if is_newer and (missing := list_missing(engine)):
         raise SchemaError(
             f"The schema is at the newer revision {found}, and lacks {missing[0]}, which this "
             "release needs. Install the newer release, or restore a backup from before the upgrade."
@@ -80,7 +80,7 @@ def is_later(found: str | None, migrations: Path) -> bool:
     )
 
 
-def find_missing(engine: Engine) -> list[str]:
+def list_missing(engine: Engine) -> list[str]:
     """Return the tables (`name`) and columns (`table.name`) of this release that the database lacks."""
     missing = []
     with engine.connect() as connection:

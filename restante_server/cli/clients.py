@@ -13,7 +13,7 @@ from restante.models.auth import OAuthClient
 from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
     describe_creation,
-    find_or_create,
+    get_or_create,
     if_missing_option,
     print_creation,
 )
@@ -54,7 +54,7 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
         lock_platform_chain(session)  # The names of these clients have no unique index.
         return login_clients.find_registered_client_by_name(session, name)
 
-    found, is_new = find_or_create(
+    found, is_new = get_or_create(
         find,
         lambda s: login_clients.register_client(
             s, name, redirect_uris, audit=command_audit_context()

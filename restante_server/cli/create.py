@@ -23,7 +23,7 @@ from restante_server.cli.accounts import A2A_HELP, build_a2a_urls
 from restante_server.cli.base import command, tenant_option
 from restante_server.cli.if_missing import (
     describe_creation,
-    find_or_create,
+    get_or_create,
     if_missing_option,
     print_creation,
 )
@@ -52,7 +52,7 @@ SCOPE_HELP = (
 @if_missing_option
 def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
     """Create a tenant called NAME."""
-    found, is_new = find_or_create(
+    found, is_new = get_or_create(
         lambda s: find_tenant(s, check_name(name)),
         lambda s: create_tenant(
             s, name, require_signatures=not unsigned_ok, audit=command_audit_context()
@@ -74,7 +74,7 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     SLUG is the project's name in scopes and events. It can have up to 64 letters, digits, hyphens
     and underscores.
     """
-    found, is_new = find_or_create(
+    found, is_new = get_or_create(
         lambda s: load_projects(s, get_tenant(s, tenant).id).get(slug),
         lambda s: create_project(s, get_tenant(s, tenant).id, slug, audit=command_audit_context()),
         if_missing=if_missing,
@@ -123,7 +123,7 @@ def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) ->
         tenant_id = get_tenant(session, tenant).id
         return create_agent(session, tenant_id, name=name, audit=command_audit_context(), **options)
 
-    found, is_new = find_or_create(
+    found, is_new = get_or_create(
         _build_finder(tenant, PrincipalKind.AGENT, name), create, if_missing=if_missing
     )
     a2a = found.a2a if isinstance(found, Client) else options["a2a"]
@@ -150,7 +150,7 @@ def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missin
 
     The client secret is shown only once.
     """
-    found, _ = find_or_create(
+    found, _ = get_or_create(
         _build_finder(tenant, PrincipalKind.SERVICE, name),
         lambda s: create_service(
             s, get_tenant(s, tenant).id, name=name, scopes=scopes, audit=command_audit_context()

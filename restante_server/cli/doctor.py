@@ -55,7 +55,7 @@ from restante_server.cli.public_url import find_public_url
 from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
-from restante_server.environment import find_unknown_variables
+from restante_server.environment import list_unknown_variables
 from restante_server.run_dir import run_folder
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
 from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
@@ -297,7 +297,7 @@ class Doctor:
         except migrate.SchemaError as error:
             self.findings.append(Finding.fatal("schema", error.detail))
             return
-        if missing := migrate.find_missing(engine):
+        if missing := migrate.list_missing(engine):
             message = (
                 f"The database lacks {', '.join(missing)}, although its migrations are up to date. "
                 "Check that the database user can see all tables. If the missing tables were "
@@ -331,7 +331,7 @@ class Doctor:
 
 def check_unknown_settings(environ: Mapping[str, str]) -> Iterator[Finding]:
     """Report `RESTANTE_*` variables that are not settings."""
-    for name, message in find_unknown_variables(environ, Settings.model_fields):
+    for name, message in list_unknown_variables(environ, Settings.model_fields):
         yield Finding.warning(name, message)
 
 

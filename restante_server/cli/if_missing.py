@@ -24,7 +24,7 @@ if_missing_option = click.option(
 )
 
 
-def find_or_create(
+def get_or_create(
     find: Callable[[Session], Existing | None],
     create: Callable[[Session], New],
     *,

@@ -22,7 +22,7 @@ from restante_server.cli.accounts import print_members
 from restante_server.cli.base import TENANT_HELP, Group
 from restante_server.cli.if_missing import (
     describe_creation,
-    find_or_create,
+    get_or_create,
     if_missing_option,
     print_creation,
 )
@@ -92,7 +92,7 @@ def member_invite(tenant: str | None, email: str, role: str, *, if_missing: bool
         )
         return account, create_link(session, account, LinkPurpose.INVITE, audit=audit)
 
-    found, _ = find_or_create(find, invite, if_missing=if_missing)
+    found, _ = get_or_create(find, invite, if_missing=if_missing)
     if isinstance(found, Member):
         text = describe_creation("member", found.email, found.public_id, is_new=False)
         print_creation({"member_id": found.public_id, "role": found.role}, text, is_new=False)

@@ -24,7 +24,7 @@ from restante.sources import secrets as source_secrets
 from restante.sources.providers import PROVIDERS
 from restante.storage.clock import format_timestamp
 from restante_server.cli import base
-from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
+from restante_server.cli.if_missing import describe_creation, get_or_create, if_missing_option
 from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import get_admin_caller, run_as_admin
@@ -164,7 +164,7 @@ def create(
         )
 
     with _explain_refused_recipients():
-        found, is_new = find_or_create(find, add, if_missing=if_missing)
+        found, is_new = get_or_create(find, add, if_missing=if_missing)
     headline = describe_creation("source", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, created=is_new)
     if is_new and found.types:

@@ -12,7 +12,7 @@ _SYNONYMS = (
     ("disable", "pause", "stop", "suspend"),
     ("enable", "resume"),
     ("list", "ls"),
-    ("member", "member", "user"),
+    ("member", "operator", "user"),
     ("redrive", "replay", "retry"),
     ("serve", "run", "start"),
     ("source", "webhook"),

@@ -24,7 +24,7 @@ from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import epochs
 from restante.sources.refusals import RefusalCounter
-from restante.storage.lookups import find_tenant_ids
+from restante.storage.lookups import load_tenant_ids
 from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante_server import metrics
 from restante_server.config import Settings
@@ -45,7 +45,7 @@ def run_inbox_timers(job: Job) -> JobResult:
     def list_due(session: Session, skipped: Sequence[bytes]) -> dict[bytes, bytes]:
         start = b"" if skipped else after
         ids = due_inboxes(session, limit=BATCH_SIZE, after=start, skip_tenants=skipped)
-        return dict(sorted(find_tenant_ids(session, ids).items())) if ids else {}
+        return dict(sorted(load_tenant_ids(session, ids).items())) if ids else {}
 
     round_robin = _start_round(job, list_due)
     due = round_robin.first

@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session
 from restante.ids import Prefix, encode_id
 from restante.inbox.timers import oldest_due
 from restante.notifications.notify import record_change
-from restante.notifications.tailer import find_last_id
+from restante.notifications.tailer import load_last_id
 from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import ActivityCounts, CounterBuffer, CounterKey, add_counts
@@ -29,7 +29,7 @@ from restante.reporting.stats.inbox_history import write_depth_history
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.stats.tenant_history import write_tenant_depths
 from restante.storage.clock import database_now
-from restante.storage.lookups import find_tenant_ids
+from restante.storage.lookups import load_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
 from restante_server.jobs.base import Job, JobResult
@@ -50,7 +50,7 @@ def write_sample(job: Job, snapshot: DepthSnapshot) -> JobResult:
     slot = run(samples.reserve_slot)
     if slot is None:
         return {"samples": 0}
-    now, last_id = run(lambda session: (database_now(session), find_last_id(session)))
+    now, last_id = run(lambda session: (database_now(session), load_last_id(session)))
     changed = run(lambda session: snapshot.list_changed(session, now, last_id))
     inboxes = {} if changed is None else dict(snapshot.inboxes)
     if changed != []:
@@ -84,7 +84,7 @@ def _iter_depths(job: Job, only: Sequence[bytes] | None) -> Iterator[list[InboxD
 
 def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> None:
     """Write the depths of those inboxes whose tenant has not been deleted meanwhile."""
-    existing = find_tenant_ids(session, [depth.recipient_id for depth in batch])
+    existing = load_tenant_ids(session, [depth.recipient_id for depth in batch])
     write_depth_history(session, at, [depth for depth in batch if depth.recipient_id in existing])
 
 

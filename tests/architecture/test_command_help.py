@@ -78,7 +78,7 @@ def test_listen_help_shows_each_option_once() -> None:
         ("restante agent delete", ["remove"]),
         ("restante quarantine retry", ["redrive"]),
         ("restante server", ["serve"]),
-        ("restante member", ["member"]),
+        ("restante operator", ["member"]),
         ("restante-agent nack", ["release"]),
         ("restante-agent send", ["publish"]),
         ("restante-agent services", ["service"]),

@@ -20,6 +20,8 @@ WRITES_ANY_TABLE = (
     "restante/erasure/",
     "restante/operations/restore.py",
     "restante/operations/tenant_delete.py",
+    # It deletes its own tenant.
+    "restante/operations/self_test.py",
     # It tries invalid rows, to prove that the schema rejects them.
     "restante_server/leak_test/",
 )
@@ -75,6 +77,7 @@ def test_one_package_writes_each_table() -> None:
             for model in list_written_models(tree(path)):
                 writers[model][name(path).split("/")[1]] = name(path)
     assert len(writers) > 70
+    del writers["Inbox"]["accounts"]  # An agent is created together with its empty inbox.
     assert not [(model, *found.values()) for model, found in writers.items() if len(found) > 1]
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, event, select
 
-from blueprints.api_common.endpoint import get_endpoint
+from blueprints.api_common.endpoint import find_endpoint
 from restante.bulk.runner import run_batch
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.models.bulk import BulkJob
@@ -139,7 +139,7 @@ class Home:
         )
 
     def of_route(self, route: Route) -> Case:
-        view: Any = get_endpoint(self.world.app.view_functions[_endpoint(self.world, route)])
+        view: Any = find_endpoint(self.world.app.view_functions[_endpoint(self.world, route)])
         given: dict[str, Any] = {"headers": KEYED} if view.idempotent else {}
         if route.rule in BODIES:
             given["json"] = BODIES[route.rule]

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from flask import Flask
 from werkzeug.routing import Rule
 
-from blueprints.api_common.auth import get_access
+from blueprints.api_common.auth import find_access
 from restante.models.members import Role
 from restante.permissions.roles import role_allows
 
@@ -27,7 +27,7 @@ def pages_of(app: Flask, role: Role, ids: Mapping[str, str]) -> list[str]:
     """Return a role's page paths, skipping those whose URL variables are not in `ids`."""
     found = []
     for rule in app.url_map.iter_rules():
-        access = get_access(app.view_functions[rule.endpoint])
+        access = find_access(app.view_functions[rule.endpoint])
         if access is None or not access.session or "GET" not in (rule.methods or ()):
             continue
         if access.permission is not None and not role_allows(role, access.permission):

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from werkzeug.routing import Rule
 
-from blueprints.api_common.auth import get_access
+from blueprints.api_common.auth import find_access
 from blueprints.mcp.tools import list_tools
 from blueprints.mcp.tools.context import Options
 from blueprints.public.openapi import get_document
@@ -183,7 +183,7 @@ class Targets:
     def public(self) -> Iterator[Target]:
         """Yield a target for each page that needs no authentication."""
         for rule in self.world.app.url_map.iter_rules():
-            access = get_access(self.world.app.view_functions[rule.endpoint])
+            access = find_access(self.world.app.view_functions[rule.endpoint])
             if access is None or not access.public_reason or "GET" not in (rule.methods or ()):
                 continue
             names = {"slug": "overloaded", "filename": "css/base.css", "secret": "x" * 43}
@@ -217,7 +217,7 @@ class Targets:
 
     def _pages(self) -> Iterator[Rule]:
         for rule in self.world.app.url_map.iter_rules():
-            access = get_access(self.world.app.view_functions[rule.endpoint])
+            access = find_access(self.world.app.view_functions[rule.endpoint])
             if access is not None and access.session and "GET" in (rule.methods or ()):
                 yield rule
 

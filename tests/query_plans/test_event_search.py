@@ -19,7 +19,7 @@ from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.id_search import complete_event_id
-from restante.reporting.search_terms import find_event_values
+from restante.reporting.search_terms import load_event_values
 from restante.storage.clock import database_now
 from testkit.factories import make_tenant, set_rules
 from testkit.large_inbox import Amounts, fill
@@ -87,7 +87,7 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
         assert len(inbox.run(search).events) == count, filters
         assert cost_of(database, search).rows <= budget, filters
     others: dict[str, Callable[[Session], Any]] = {
-        "values": lambda s: find_event_values(s, administrator, "t", limit=10),
+        "values": lambda s: load_event_values(s, administrator, "t", limit=10),
         "short id": lambda s: complete_event_id(s, administrator, "0" * 12, limit=10),
     }
     for name, work in others.items():

@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.grants import list_agent_grants
 from restante.accounts.names import find_agent_id_by_name
+from restante.accounts.tenants import create_tenant
 from restante.audit.entries import IN_PROCESS
 from restante.ids import new_id, new_ids
 from restante.lifecycle import State
@@ -60,7 +61,8 @@ def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
 @pytest.fixture
 def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> AdminCaller:
     """Return an administrator of a tenant with thousands of agents."""
-    tenant_id, now = new_id(), database.run(database_now)
+    tenant_id = database.run(lambda session: create_tenant(session, new_id().hex())).id
+    now = database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
     agents = [
         {

@@ -99,7 +99,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     lifecycle._is_exempt: (test_ask, test_rechecks_under_lock, test_cancel, test_commit),
     lifecycle._find_ending: (test_ask, test_release, test_reject, test_combined_features),
     fence.lock_for_settle: (test_ack, test_settle_many, test_exchange),
-    fence.find_own_event: (test_ack,),
+    fence.get_own_event: (test_ack,),
     fence._own: (test_ack, test_exchange),
     settle._settle_batch: (test_ack, test_settle_many),
     settle._decide: (test_ask, test_release, test_reject),

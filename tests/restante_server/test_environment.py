@@ -14,7 +14,7 @@ from restante.operations.instance_dir import InstanceError, require_writable
 from restante_server.cli import serve
 from restante_server.cli.main import main
 from restante_server.config import PREFIX, Settings, SettingsError, load_settings
-from restante_server.environment import find_unknown_variables
+from restante_server.environment import list_unknown_variables
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.tracing_settings import find_tracing_error
@@ -149,7 +149,7 @@ def test_only_likely_mistakes_are_reported_as_unknown() -> None:
         "RESTANTE_CLIENT_ID": "agt_1",
     }
     mistakes = {"RESTANTE_WORKERS": "4", "restante_lease_seconds": "9"}
-    found = dict(find_unknown_variables(harmless | mistakes, Settings.model_fields))
+    found = dict(list_unknown_variables(harmless | mistakes, Settings.model_fields))
     assert found.keys() == mistakes.keys()
     assert "--workers" in found["RESTANTE_WORKERS"]
     assert "RESTANTE_LEASE_SECONDS?" in found["restante_lease_seconds"]

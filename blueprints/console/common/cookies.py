@@ -65,7 +65,7 @@ def csrf_token(cookie: str) -> str:
     return hmac.new(cookie.encode(), b"csrf", hashlib.sha256).hexdigest()
 
 
-def get_theme(request: Request) -> str | None:
+def find_theme(request: Request) -> str | None:
     """Return `light` or `dark`, or None to follow the operating system."""
     theme = read_cookie(request, THEME_COOKIE)
     return theme if theme in THEMES else None

@@ -12,7 +12,7 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from blueprints.api_common import problems
 from blueprints.api_common.call import request_id
 from blueprints.console.common import responses
-from blueprints.console.common.cookies import SESSION_COOKIE, get_theme, read_cookie
+from blueprints.console.common.cookies import SESSION_COOKIE, find_theme, read_cookie
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
 from blueprints.console.common.layout import NAV_ITEMS
@@ -123,7 +123,7 @@ def render_error(error: Exception) -> Response:
         render_template(
             "console/error.html",
             request_id=request_id(request),
-            theme=get_theme(request),
+            theme=find_theme(request),
             title=page.title,
             text=text,
             public_url=home,

@@ -152,7 +152,7 @@ def load_charts(
         drain = DrainEstimate(Trend.EMPTY)
     elif inbox is not None and (slug is None or drain.trend is not Trend.EMPTY):
         drain = DrainEstimate(Trend.UNKNOWN) if drain.trend is Trend.EMPTY else drain
-        obstacle = find_obstacle(inbox, now)
+        obstacle = describe_obstacle(inbox, now)
     return ChartSet(
         scope=scope,
         query=query,
@@ -166,7 +166,7 @@ def load_charts(
     )
 
 
-def find_obstacle(inbox: InboxOverview, now: datetime) -> str:
+def describe_obstacle(inbox: InboxOverview, now: datetime) -> str:
     """Return why an agent cannot work on its pending events now, or an empty string if it can."""
     agent = inbox.agent
     if not inbox.counts[Status.PENDING]:

@@ -18,7 +18,7 @@ from blueprints.console.common.cookies import (
     THEMES,
     csrf_token,
     delete_cookie,
-    get_theme,
+    find_theme,
     read_cookie,
     set_cookie,
 )
@@ -118,7 +118,7 @@ def build_template_context() -> dict[str, Any]:
     """Return the variables of every console template. A view's own variables take precedence."""
     context: dict[str, Any] = {
         "request_id": request_id(request),
-        "theme": get_theme(request),
+        "theme": find_theme(request),
         "error": None,
         "field": None,
         "errors": {},

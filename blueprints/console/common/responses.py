@@ -18,7 +18,7 @@ from werkzeug import Response
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
 
-from blueprints.api_common.auth import get_access
+from blueprints.api_common.auth import find_access
 from blueprints.console.common import cookies
 from blueprints.console.common.forms import FormError
 from blueprints.console.common.user import current_user
@@ -143,7 +143,7 @@ def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) 
     get_rule, post_rule = match_rule(path, "GET"), match_rule(path, "POST")
     if get_rule is None or (post_rule is not None and post_rule.rule != get_rule.rule):
         return None  # A GET of a form's action can match another route's variable.
-    access = get_access(current_app.view_functions[get_rule.endpoint])
+    access = find_access(current_app.view_functions[get_rule.endpoint])
     return url if access is not None and access.session else None
 
 

@@ -31,8 +31,8 @@ from restante.reporting.event_labels import load_labels
 from restante.reporting.event_search import (
     SCAN_LIMIT,
     EventPage,
-    find_matches,
     list_tenant_events,
+    search_matches,
 )
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
@@ -193,7 +193,7 @@ def _has_scheduled_matches(session: Session, parsed: ParsedFilter, page: EventPa
     if parsed.errors or parsed.filter.status or parsed.filter.cause or page.next_page_token:
         return False
     scheduled = replace(parsed.filter, status=Status.SCHEDULED)
-    found = find_matches(session, current_user.admin, scheduled, limit=1, after=None)
+    found = search_matches(session, current_user.admin, scheduled, limit=1, after=None)
     return bool(found.keys)
 
 

@@ -166,7 +166,7 @@ def _render_form(
         provider=flow and flow.name,
         needs_passkey=needs_passkey(session, current_user.member),
         next_url=next_url,
-        cancel_url=(draft and draft.return_path) or _find_cancel_url(next_url),
+        cancel_url=(draft and draft.return_path) or _get_cancel_url(next_url),
         has_draft=draft is not None,
         action_label=None if form is None else form.label,
         error=error,
@@ -174,7 +174,7 @@ def _render_form(
     return html, 200 if error is None else 403
 
 
-def _find_cancel_url(next_url: str) -> str:
+def _get_cancel_url(next_url: str) -> str:
     """Return the page that led here. Without one, return the next page, unless it is a saved form."""
     previous = responses.referring_page()
     if previous is not None and not previous.startswith(url_for("console.sudo.new")):

@@ -23,7 +23,7 @@ from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.ids import Prefix, decode_id
 from restante.inbox import reports
 from restante.inbox.json_text import iter_members
-from restante.inbox.leasing.lookup import find_claim
+from restante.inbox.leasing.lookup import get_claim
 from restante.inbox.publishing.receipts import get_receipt_with_cause
 
 Event = dict[str, Any]
@@ -102,7 +102,7 @@ def load_event(context: ToolContext, handle: str, *, may_have_ended: bool = Fals
     """
     with using_lease(context, handle) as (event_id, generation):
         raw_id = bytes.fromhex(event_id.removeprefix("evt_"))
-        claim = context.run(lambda session, agent: find_claim(session, agent, raw_id, generation))
+        claim = context.run(lambda session, agent: get_claim(session, agent, raw_id, generation))
         if claim.stale is not None:
             context.leases[handle] = False
             if not may_have_ended:

@@ -44,7 +44,7 @@ def ask_and_wait(
         RestanteError: An error of `settle_one` or `publish`. The caller must roll back.
     """
     agent.require_any(ScopeAction.CLAIM)
-    event = fence.find_own_event(session, agent, release.event_id)
+    event = fence.get_own_event(session, agent, release.event_id)
     now = database_now(session)
     if event.state is not State.CLAIMED or check_fence(event.row, release.claim_generation, now):
         return settle_one(session, agent, release, replay=replay)

@@ -227,7 +227,7 @@ def _lock_throttles(session: Session, inboxes: Sequence[_Inbox]) -> None:
 
 def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
     """Answer the claims that may not take new events, and admit the others."""
-    repeats = _find_repeats(session, inboxes)
+    repeats = _list_repeats(session, inboxes)
     for inbox in inboxes:
         summary = inbox.summary
         for item in inbox.claims:
@@ -248,7 +248,7 @@ def _admit(session: Session, inboxes: Sequence[_Inbox]) -> None:
                 inbox.admitted.append(item)
 
 
-def _find_repeats(session: Session, inboxes: Sequence[_Inbox]) -> set[claim_ids.ClaimKey]:
+def _list_repeats(session: Session, inboxes: Sequence[_Inbox]) -> set[claim_ids.ClaimKey]:
     """Return the claims whose id is known to have taken events before.
 
     A claim that is about to record its id is not looked up: if it is a repeat, that INSERT fails
@@ -257,7 +257,7 @@ def _find_repeats(session: Session, inboxes: Sequence[_Inbox]) -> set[claim_ids.
     """
     unrecorded = [i for i in inboxes if retry_count(session) or not i.has_events_to_take]
     keys = [item.key for inbox in unrecorded for item in inbox.claims if item.request.claim_id]
-    return claim_ids.find_recorded(session, keys)
+    return claim_ids.list_recorded(session, keys)
 
 
 def _lock_events(session: Session, inboxes: Sequence[_Inbox]) -> datetime:

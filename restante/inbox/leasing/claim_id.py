@@ -99,7 +99,7 @@ ClaimKey = tuple[bytes, bytes]
 """The primary key of a claim's record: the recipient id and `ClaimId.ref`."""
 
 
-def find_recorded(session: Session, keys: Sequence[ClaimKey]) -> set[ClaimKey]:
+def list_recorded(session: Session, keys: Sequence[ClaimKey]) -> set[ClaimKey]:
     """Return the keys of those claims that have already taken events."""
     return set(_FIND.rows_merged(session, [{"recipient": r, "ref": ref} for r, ref in keys]))
 

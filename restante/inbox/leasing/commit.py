@@ -47,7 +47,7 @@ def commit_through(
             f"is {through_cursor}, but the inbox's last sequence number (head) is {summary.head}. "
             "Use a cursor that the server returned when you read the inbox.",
         )
-    found = _find_candidates(session, agent.id, projects, through_cursor)
+    found = _list_candidates(session, agent.id, projects, through_cursor)
     return complete_unclaimed(session, agent, found[:MAX_EVENTS]), len(found) > MAX_EVENTS
 
 
@@ -65,7 +65,7 @@ def complete_unclaimed(session: Session, agent: Principal, candidates: Sequence[
     return len(changes)
 
 
-def _find_candidates(
+def _list_candidates(
     session: Session, recipient_id: bytes, projects: Sequence[CachedProject], through: int
 ) -> list[Any]:
     """Find the events to complete in sequence order, without locks. Reads one index range per rank."""

@@ -44,7 +44,7 @@ def _is_report(session: Session, row: Any, event_id: str, status: str) -> bool:
     envelope = orjson.loads(row.envelope)
     if (envelope["type"], envelope["causation_id"]) != (reports.EVENT_TYPE, event_id):
         return False
-    payload = rows.find_event(session, row.event_id).row.payload  # None if just acknowledged.
+    payload = rows.get_event(session, row.event_id).row.payload  # None if just acknowledged.
     return payload is not None and orjson.loads(payload).get("status") == status
 
 

@@ -51,7 +51,7 @@ def lock_for_settle(
     return locks.LockedEvents({row.event_id: row for row in own}, keys, now, has_outage)
 
 
-def find_own_event(
+def get_own_event(
     session: Session, agent: Principal, event_id: bytes, without: tuple[str, ...] = CONTENT_COLUMNS
 ) -> rows.LocatedEvent:
     """Find an event in any table, without a lock and without the columns in `without`.
@@ -59,7 +59,7 @@ def find_own_event(
     Raises:
         NotFound: The event is not the agent's, or the agent may not claim in its project.
     """
-    event = rows.find_event(session, event_id, without=without)
+    event = rows.get_event(session, event_id, without=without)
     if not _own([event], {event_id: agent}):
         raise NotFound
     return event

@@ -8,7 +8,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, StaleClaim
 from restante.inbox.leasing.claim_id import serialize_held_event
-from restante.inbox.leasing.fence import find_own_event
+from restante.inbox.leasing.fence import get_own_event
 from restante.lifecycle import check_fence
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -28,7 +28,7 @@ class FoundClaim(NamedTuple):
     cancel_requested: bool = False
 
 
-def find_claim(session: Session, agent: Principal, event_id: bytes, generation: int) -> FoundClaim:
+def get_claim(session: Session, agent: Principal, event_id: bytes, generation: int) -> FoundClaim:
     """Return a claim without locking its event.
 
     Raises:
@@ -36,7 +36,7 @@ def find_claim(session: Session, agent: Principal, event_id: bytes, generation: 
         NotFound: The event is not in the agent's inbox, in a project that it may claim in.
     """
     agent.require_any(ScopeAction.CLAIM)
-    event = find_own_event(session, agent, event_id, without=("result",))
+    event = get_own_event(session, agent, event_id, without=("result",))
     if event.table != "agent_inbox":
         raise NotFound
     row, now = event.row, database_now(session)

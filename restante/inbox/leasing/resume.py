@@ -97,7 +97,7 @@ def resume_claim(
 
 def report_overdue_quarantines(session: Session) -> None:
     """Report one batch of the quarantines that no worker has resumed in time."""
-    event_ids = lapses.find_overdue(session, database_now(session))
+    event_ids = lapses.list_overdue(session, database_now(session))
     transitions.report_quarantines(session, event_ids)
     for event_id in event_ids:  # A lapse with nothing left to report must not stay due.
         lapses.mark_reported(session, event_id)

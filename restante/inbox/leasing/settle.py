@@ -334,7 +334,7 @@ def _refuse(
     """Answer a settlement that holds no lease. A repeated ack or ask gets its original result."""
     event_id, generation = settlement.event_id, settlement.claim_generation
     try:
-        row = locked.rows.get(event_id) or fence.find_own_event(session, agent, event_id).row
+        row = locked.rows.get(event_id) or fence.get_own_event(session, agent, event_id).row
     except NotFound as error:
         return error
     if replay and isinstance(settlement, Ack) and _was_acked_by(row, generation):
@@ -424,7 +424,7 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     )
     outcomes = settle_many(session, agent, [Release(*row) for row in held])
     timers.run_due(session, agent.id, nowait=True)
-    transitions.report_quarantines(session, lapses.find_unreported(session, agent.id, consumer))
+    transitions.report_quarantines(session, lapses.list_unreported(session, agent.id, consumer))
     return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
 
 

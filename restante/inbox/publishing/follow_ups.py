@@ -66,7 +66,7 @@ def _load_followed(session: Session, event_ids: list[bytes]) -> dict[bytes, Conv
     }
 
 
-def find_conversations(
+def load_conversations(
     session: Session, envelopes: Mapping[bytes, Mapping[str, Any]]
 ) -> dict[bytes, ConversationKey]:
     """Return each event's conversation, by event id. It takes at most one query."""
@@ -81,19 +81,19 @@ def find_conversations(
     return {event_id: followed.get(key.root_id, key) for event_id, key in own.items()}
 
 
-def find_conversation_id(session: Session, event_id: bytes, envelope: Mapping[str, Any]) -> str:
+def get_conversation_id(session: Session, event_id: bytes, envelope: Mapping[str, Any]) -> str:
     """Return the id of an event's conversation.
 
     A follow-up gets its own id instead if the conversation's root has been deleted or erased.
     """
     own_id = _get_own_conversation_id(event_id, envelope)
-    key = find_conversations(session, {event_id: envelope})[event_id]
+    key = load_conversations(session, {event_id: envelope})[event_id]
     if key.correlation_hash == hash_key(own_id):
         return own_id
     if key.correlation_hash == hash_key(public_id := encode_id(Prefix.EVENT, key.root_id)):
         return public_id
     try:
-        root = rows.find_event(session, key.root_id, without=CONTENT_COLUMNS)
+        root = rows.get_event(session, key.root_id, without=CONTENT_COLUMNS)
     except NotFound:
         return own_id
     return orjson.loads(root.row.envelope)["correlation_id"] or own_id

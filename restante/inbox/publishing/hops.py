@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id
 from restante.inbox.failures import Failure, FailureOutcome
-from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, find_conversations
+from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, load_conversations
 from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.models.accounts import PrincipalKind
@@ -55,7 +55,7 @@ class Parents:
         own_hash = hash_key(publication.correlation_id) if publication.correlation_id else None
         found: list[tuple[bytes, bytes | None]] = [(own_hash, None)] if own_hash else []
         if self.conversations and can_follow_up(publication.correlation_id):
-            by_cause = self.conversations.get(_get_cause_id(publication) or b"")
+            by_cause = self.conversations.get(_find_cause_id(publication) or b"")
             followed = by_cause or self.conversations.get(self.settled_id or b"")
             if followed is not None and followed.correlation_hash != own_hash:
                 found.append(followed)
@@ -65,7 +65,7 @@ class Parents:
         """Return a publication's hops, and its highest parent unless `causation_id` names that."""
         if not self.hops:
             return 0, None
-        by_cause = self.hops.get(_get_cause_id(publication) or b"", -1)
+        by_cause = self.hops.get(_find_cause_id(publication) or b"", -1)
         if self.settled_id is not None and self.hops[self.settled_id] > by_cause:
             return self.hops[self.settled_id] + 1, self.settled_id
         return by_cause + 1, None
@@ -74,7 +74,7 @@ class Parents:
 _NO_PARENTS = Parents()
 
 
-def find_parents(
+def load_parents(
     session: Session,
     producer: Principal,
     publications: Sequence[Publication],
@@ -92,7 +92,7 @@ def find_parents(
     """
     if producer.kind is not PrincipalKind.AGENT:
         return _NO_PARENTS
-    ids = {*settled, *filter(None, map(_get_cause_id, publications))}
+    ids = {*settled, *filter(None, map(_find_cause_id, publications))}
     if not ids:
         return _NO_PARENTS
     candidates: list[ParentRow | NewEvent] = [event for event in unwritten if event.event_id in ids]
@@ -107,7 +107,7 @@ def find_parents(
     own_settled = [event_id for event_id in settled if event_id in hops]
     settled_id = max(own_settled, key=lambda event_id: hops[event_id], default=None)
     return Parents(
-        hops, settled_id, find_conversations(session, envelopes) if has_follow_up else {}
+        hops, settled_id, load_conversations(session, envelopes) if has_follow_up else {}
     )
 
 
@@ -132,7 +132,7 @@ def is_loop_rejection(code: str | None, message: str | None) -> bool:
     return code == "rejected" and (message or "").partition(":")[0] == LOOP_REASON
 
 
-def _get_cause_id(publication: Publication) -> bytes | None:
+def _find_cause_id(publication: Publication) -> bytes | None:
     text = publication.causation_id
     return None if text is None else decode_id(Prefix.EVENT, text)
 

@@ -1,11 +1,11 @@
 """Make retries safe, with two kinds of idempotency key.
 
-A publication's `idempotency_key` is unique per producer and recipient. `find_duplicates` looks
+A publication's `idempotency_key` is unique per producer and recipient. `load_duplicates` looks
 these keys up, so that `publish` can return the earlier events.
 
 The `Idempotency-Key` header covers a whole request. Call `replay_or_reserve` first in the
 transaction, because the key comes first in the lock order. Call `store_result` after the operation.
-A group of publish requests uses their set-based forms: `find_stored`, `reserve` and `store_results`.
+A group of publish requests uses their set-based forms: `load_stored`, `reserve` and `store_results`.
 
 Both kinds are stored in the same transaction as the events. A crash or rollback frees the key.
 """
@@ -62,7 +62,7 @@ Duplicates = Mapping[tuple[bytes, bytes], PublicationKeyRow]
 """The keys of earlier publications, by recipient id and key hash."""
 
 
-def find_duplicates(
+def load_duplicates(
     session: Session, producer: Principal, publications: Sequence[Publication]
 ) -> Duplicates:
     """Find earlier publications of this producer with the same idempotency keys.
@@ -116,7 +116,7 @@ def load_existing(
                 "which has different content. Use a new key for a new event."
             )
         with suppress(NotFound):  # A key can outlive a short archive period.
-            stored = rows.find_event(session, row.event_id, without=CONTENT_COLUMNS)
+            stored = rows.get_event(session, row.event_id, without=CONTENT_COLUMNS)
             event.state, event.sequence_number = stored.state, stored.sequence_number
         existing[recipient_id] = event
     return existing
@@ -192,7 +192,7 @@ def replay_or_reserve(
         IdempotencyInFlight: The first request with this key is still running.
     """
     request_key = RequestKey(principal.id, hash_key(key), request_digest)
-    if stored := find_stored(session, [request_key]):
+    if stored := load_stored(session, [request_key]):
         return replay(stored, request_key)
     reserve(session, [request_key])
     return None
@@ -251,7 +251,7 @@ def store_result(
     _update(session, principal.id, hash_key(key), result, latest_at)
 
 
-def find_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
+def load_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
     """Return the stored results of those keys that were used before, without waiting.
 
     Raises:

@@ -71,7 +71,7 @@ def _lock_original(
     session: Session, admin: AdminCaller, public_id: str, recipient_id: bytes
 ) -> bytes:
     """Keep an event from being erased until its copy is committed, and return its id."""
-    original = rows.find_tenant_event(session, admin.tenant_id, decode_id(Prefix.EVENT, public_id))
+    original = rows.get_tenant_event(session, admin.tenant_id, decode_id(Prefix.EVENT, public_id))
     # Erasure locks the original's inbox. One call takes both locks in ascending order.
     lock_inboxes(session, {original.recipient_id, recipient_id})
     if timeline.is_erased(session, original.event_id):

@@ -15,7 +15,7 @@ from restante.inbox import provenance, retries
 from restante.inbox.delays import validate_times
 from restante.inbox.failures import Failure
 from restante.inbox.publishing import idempotency
-from restante.inbox.publishing.hops import Parents, check_hops, find_parents
+from restante.inbox.publishing.hops import Parents, check_hops, load_parents
 from restante.inbox.publishing.publication import (
     NewEvent,
     Publication,
@@ -96,10 +96,10 @@ def build_batch(
         ValidationFailed: A time is out of range, or `corrects` names no event of this producer.
         IdempotencyKeyReused: An idempotency key was used before with a different body.
     """
-    duplicates = idempotency.find_duplicates(session, producer, publications)
+    duplicates = idempotency.load_duplicates(session, producer, publications)
     unwritten = [event for batch in earlier for event in batch.events]
     provenance.check_corrections(session, producer, publications, unwritten)
-    parents = find_parents(session, producer, publications, settled, unwritten)
+    parents = load_parents(session, producer, publications, settled, unwritten)
     batch = EventBatch(
         producer.tenant_id, recipients, earlier[0].now if earlier else recipients.now
     )

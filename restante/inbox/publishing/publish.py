@@ -169,7 +169,7 @@ def publish_requests(session: Session, requests: Sequence[PublishRequest]) -> li
     """
     outcomes: dict[int, PublishOutcome] = {}
     valid: list[_ValidRequest] = []
-    stored = idempotency.find_stored(session, [request.key for request in requests if request.key])
+    stored = idempotency.load_stored(session, [request.key for request in requests if request.key])
     recipients = _load_recipients(session, requests)
     for position, request in enumerate(requests):
         match _prepare(session, request, recipients[request.producer.tenant_id], stored):

@@ -85,13 +85,13 @@ def get_receipt(session: Session, producer: Principal, event_id: bytes) -> Recei
         NotFound: The event does not exist, or the producer may not see it.
     """
     _require_scope(producer)
-    return _build_receipt(session, *_find_visible(session, producer, event_id))
+    return _build_receipt(session, *_get_visible(session, producer, event_id))
 
 
 def get_receipt_with_cause(session: Session, producer: Principal, event_id: bytes) -> Receipt:
     """Return the receipt like `get_receipt`, and add the event's `causation_id`."""
     _require_scope(producer)
-    event, now = _find_visible(session, producer, event_id)
+    event, now = _get_visible(session, producer, event_id)
     cause = orjson.loads(event.row.envelope)["causation_id"]
     return _build_receipt(session, event, now) | {"causation_id": cause}
 
@@ -103,24 +103,24 @@ def watch_receipt(session: Session, producer: Principal, event_id: bytes) -> Rec
     Subscribe to that before the call, and commit before waiting.
     """
     _require_scope(producer)
-    event, now = _find_visible(session, producer, event_id)
+    event, now = _get_visible(session, producer, event_id)
     while event.state < State.QUARANTINED or _is_resumable(session, event):
         if recheck := waiting.run_timer_if_due(session, event, now):
             return recheck
         if waiting.is_awaited(event):
             return waiting.recheck_at_timer(event, now)
         waiting.mark_awaited(session, event)
-        event, now = _find_visible(session, producer, event_id)
+        event, now = _get_visible(session, producer, event_id)
     return _build_receipt(session, event, now)
 
 
-def _find_visible(
+def _get_visible(
     session: Session, producer: Principal, event_id: bytes
 ) -> tuple[rows.LocatedEvent, datetime]:
     """Return an event and the database's time, with one statement if the event is in an inbox."""
     row = session.execute(_IN_INBOX, {"event": event_id, "tenant": producer.tenant_id}).first()
     if row is None:
-        event = rows.find_event(session, event_id, without=("payload",))
+        event = rows.get_event(session, event_id, without=("payload",))
         check_visible(session, producer, event, TenantScope.EVENTS_READ, actions=RECEIPT_ACTIONS)
         return event, database_now(session)
     event = rows.LocatedEvent(

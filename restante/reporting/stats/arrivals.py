@@ -18,7 +18,7 @@ from restante.models.inbox import Inbox, InboxEvent
 from restante.models.stats import ArrivalMark
 from restante.reporting.stats.counters import ActivityCounts, CounterKey, add_counts
 from restante.reporting.stats.slots import upsert
-from restante.storage.lookups import find_tenant_ids
+from restante.storage.lookups import load_tenant_ids
 from restante.storage.numbering import Numbering
 from restante.storage.transaction import retry_on_duplicate
 
@@ -72,7 +72,7 @@ def count_arrivals(
 
 def save_arrivals(session: Session, batch: ArrivalBatch) -> None:
     """Add a batch to the history, except for inboxes that another process has counted meanwhile."""
-    ids = sorted(find_tenant_ids(session, list(batch.marks)))
+    ids = sorted(load_tenant_ids(session, list(batch.marks)))
     stored = {
         row.recipient_id: row.sequence_number
         for row in session.execute(_LOCK_MARKS, {"recipients": ids})

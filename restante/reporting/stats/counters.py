@@ -26,7 +26,7 @@ from restante.models.stats import (
 )
 from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
 from restante.storage.clock import database_now
-from restante.storage.lookups import find_tenant_ids
+from restante.storage.lookups import load_tenant_ids
 
 LATENCY_BUCKETS_MS = tuple(digit * 10**power for power in range(1, 9) for digit in (1, 3))
 """The upper bounds of the latency buckets, from 10 ms to 3.5 days. One more bucket has no bound."""
@@ -126,7 +126,7 @@ class CounterBuffer:
 
 def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) -> list[bytes]:
     """Add counts to the history of inboxes, projects and tenants. Return the inboxes that exist."""
-    tenant_ids = find_tenant_ids(session, sorted({key.recipient_id for key in counts}))
+    tenant_ids = load_tenant_ids(session, sorted({key.recipient_id for key in counts}))
     by_inbox = {key: value for key, value in counts.items() if key.recipient_id in tenant_ids}
     by_tenant: defaultdict[_OwnerKey, ActivityCounts] = defaultdict(ActivityCounts)
     for (recipient_id, project_id, minute), value in by_inbox.items():

@@ -54,7 +54,7 @@ def estimate_drain(slots: Sequence[HistorySlot], now: datetime) -> DrainEstimate
     last = samples[-1]
     if not last.depth.backlog:
         return DrainEstimate(Trend.EMPTY)
-    first = _find_trend_start([sample for sample in samples if last.at - sample.at <= WINDOW])
+    first = _get_trend_start([sample for sample in samples if last.at - sample.at <= WINDOW])
     if last.at - first.at < MIN_PERIOD:
         return DrainEstimate(Trend.UNKNOWN)
     completed = sum(slot.counts.completed for slot in slots if slot.at >= last.at - MIN_TREND)
@@ -98,7 +98,7 @@ def _count_net_completions(slots: Sequence[HistorySlot], start: datetime, end: d
     return max(0, completed - arrived)
 
 
-def _find_trend_start(samples: Sequence[DepthSample]) -> DepthSample:
+def _get_trend_start(samples: Sequence[DepthSample]) -> DepthSample:
     """Return the sample since which the backlog has moved in one direction, or else the first.
 
     Without this, a burst would read as growth for five minutes, although it is already draining.

@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import select
+from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from restante.models.stats import Sample
 from restante.storage.clock import clock_offset, database_now, utc_now
-from restante.storage.loading import insert_many
+from restante.storage.loading import change_rows, insert_many
 from restante.storage.transaction import retry_on_duplicate
 
 SLOT_SECONDS = 15
@@ -90,3 +90,8 @@ _LATEST = select(Sample.__table__, utc_now().label("now")).where(
     Sample.sampled_at == _LAST_SLOT.correlate(None).scalar_subquery(),
     Sample.measure != Measure.SLOT,
 )
+
+
+def delete_samples_after(session: Session, horizon: datetime) -> int:
+    """Delete the samples that are later than a time in UTC, and return their number."""
+    return change_rows(session, delete(Sample).where(Sample.sampled_at > horizon))

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.models.inbox import LeaseEntry
 from restante.models.notifications import Notification
-from restante.notifications.tailer import find_last_id
+from restante.notifications.tailer import load_last_id
 from restante.reporting.stats import depths
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.storage.clock import database_now
@@ -47,7 +47,7 @@ class DepthSnapshot:
 
     def measure_tenant(self, session: Session, tenant_id: bytes) -> list[depths.InboxDepth]:
         """Return the current depths of a tenant's inboxes that have unfinished events."""
-        changed = self.list_changed(session, database_now(session), find_last_id(session))
+        changed = self.list_changed(session, database_now(session), load_last_id(session))
         if changed is None:
             return depths.measure_tenant(session, tenant_id)
         counted, _ = depths.measure_depths(session, b"", changed)

@@ -135,7 +135,7 @@ def parse_options(query: Mapping[str, str]) -> ConnectionOptions:
         unicode.choose(dict.fromkeys(("true", "yes", "1")), "Remove it")
     if retrieval := given.get("allowpublickeyretrieval"):
         retrieval.choose({"true": True}, "Remove it, and use ssl-mode=VERIFY_IDENTITY instead")
-    options = ConnectionOptions(_parse_tls(given), _get_value(given, "unixsocket"))
+    options = ConnectionOptions(_parse_tls(given), _find_value(given, "unixsocket"))
     if pipelining := given.get("pipelining"):
         choices: dict[str, bool | None] = {"auto": None, **_switch(on=True, off=False)}
         options = replace(options, pipelining=pipelining.choose(choices, "Use auto, on or off"))
@@ -180,7 +180,7 @@ def _suggest(key: str) -> str:
     return f"Remove it, or use one of {', '.join(_DOCUMENTED)}"
 
 
-def _get_value(given: Mapping[str, _Parameter], key: str) -> str | None:
+def _find_value(given: Mapping[str, _Parameter], key: str) -> str | None:
     return given[key].value if key in given else None
 
 
@@ -189,13 +189,13 @@ def _parse_tls(given: dict[str, _Parameter]) -> TlsOptions:
         given["sslca"] = given.pop("sslcert")  # In Prisma's URLs, sslcert is the CA file.
     if "sslcert" not in given and given.keys() & {"sslkey", "sslkeypassword"}:
         raise ValueError("has a client key but no client certificate. Add ssl-cert")
-    ca = _get_value(given, "sslca")
+    ca = _find_value(given, "sslca")
     tls = TlsOptions(
         _choose_mode(given),
         None if ca == "system" else ca,
-        _get_value(given, "sslcert"),
-        _get_value(given, "sslkey"),
-        _get_value(given, "sslkeypassword") or "",
+        _find_value(given, "sslcert"),
+        _find_value(given, "sslkey"),
+        _find_value(given, "sslkeypassword") or "",
     )
     if versions := given.get("tlsversion"):
         names = versions.value.lower().replace(" ", "").split(",")

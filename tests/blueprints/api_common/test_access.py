@@ -7,7 +7,7 @@ from flask import Flask
 from werkzeug.routing import Rule
 
 from app import create_app
-from blueprints.api_common.auth import RESOURCE_METADATA_PATH, get_access
+from blueprints.api_common.auth import RESOURCE_METADATA_PATH, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
@@ -73,7 +73,7 @@ def build_path(rule: Rule, agent_id: str, event_id: str) -> str:
 
 def test_every_route_declares_a_scope_or_is_public(app: Flask) -> None:
     stated = [
-        (r.rule, get_access(app.view_functions[r.endpoint])) for r in app.url_map.iter_rules()
+        (r.rule, find_access(app.view_functions[r.endpoint])) for r in app.url_map.iter_rules()
     ]
     assert {
         rule for rule, access in stated if access is not None and access.public_reason

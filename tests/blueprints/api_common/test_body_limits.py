@@ -12,7 +12,7 @@ import pytest
 from werkzeug.test import EnvironBuilder, run_wsgi_app
 from werkzeug.wrappers import Response
 
-from blueprints.api_common.endpoint import get_endpoint
+from blueprints.api_common.endpoint import find_endpoint
 from restante.coordination import memory
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.a2a import turn_on_a2a
@@ -85,7 +85,7 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
     service = world.service("acme", "root", [scope.value for scope in TenantScope])
     source = service.post("admin/sources", {**SOURCE, "name": "github", "recipients": [agent.id]})
     for rule in world.app.url_map.iter_rules():
-        endpoint = get_endpoint(world.app.view_functions[rule.endpoint])
+        endpoint = find_endpoint(world.app.view_functions[rule.endpoint])
         path = rule.rule.replace("<agent_id>", agent.id).replace("<project>", "main")
         path = path.replace("/in/<source_id>", f"/in/{source.json['source_id']}")
         path = re.sub("<[^>]+>", "evt_x", path)

@@ -7,7 +7,7 @@ import json
 import pytest
 from flask import request
 
-from blueprints.api_common.auth import get_access
+from blueprints.api_common.auth import find_access
 from blueprints.api_common.problems import problem_response
 from restante.members.accounts import deactivate_member
 from restante.members.links import create_link
@@ -46,7 +46,7 @@ def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
     for rule, method in routes(world, "GET", "POST"):
         if not rule.endpoint.startswith(CONSOLE):
             continue
-        access = get_access(world.app.view_functions[rule.endpoint])
+        access = find_access(world.app.view_functions[rule.endpoint])
         assert access is not None, rule.rule
         if not access.session or rule.rule == "/sign-out":
             continue

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from werkzeug.routing import Rule
 
-from blueprints.api_common.auth import Access, get_access
+from blueprints.api_common.auth import Access, find_access
 from restante.models.members import Role
 from restante.permissions.roles import role_allows
 from tests.blueprints.console.support.browser import Browser, signed_in
@@ -47,7 +47,7 @@ def session_routes(world: World) -> list[tuple[Rule, str, Access]]:
     """Return the rule, method and access policy of every route that needs a session."""
     found = []
     for rule in world.app.url_map.iter_rules():
-        access = get_access(world.app.view_functions[rule.endpoint])
+        access = find_access(world.app.view_functions[rule.endpoint])
         if access is not None and access.session:
             found += [
                 (rule, method, access) for method in sorted(rule.methods or ()) if method != "HEAD"

@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import select
 from werkzeug.routing import Rule
 
-from blueprints.api_common.auth import get_access
+from blueprints.api_common.auth import find_access
 from restante.members.links import create_link
 from restante.models import metadata
 from restante.models.members import LinkPurpose, Role
@@ -93,7 +93,7 @@ def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
     browser = signed_in(world)
     tried = 0
     for rule, method in routes(world, *UNSAFE):
-        access = get_access(world.app.view_functions[rule.endpoint])
+        access = find_access(world.app.view_functions[rule.endpoint])
         before = dump_tables(
             world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
         )
@@ -146,7 +146,7 @@ def test_wu_005_get_and_head_change_nothing(world: World) -> None:
     device(world, world.agent("acme", "a", verbs("main")).id)
     before = dump_tables(world)
     for rule, _ in routes(world, "GET"):
-        access = get_access(world.app.view_functions[rule.endpoint])
+        access = find_access(world.app.view_functions[rule.endpoint])
         right = access.permission if access else None
         # Skip forbidden routes, because refusals write an audit entry.
         if not rule.endpoint.startswith(CONSOLE) or (right and not role_allows(role, right)):

@@ -16,8 +16,8 @@ from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT202012
 
 from app import create_app
-from blueprints.api_common.auth import get_access
-from blueprints.api_common.endpoint import get_endpoint
+from blueprints.api_common.auth import find_access
+from blueprints.api_common.endpoint import find_endpoint
 from blueprints.api_common.parsing import read_body
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS
 from blueprints.api_common.problems import PROBLEM_TYPES
@@ -100,7 +100,7 @@ def test_document_is_valid_openapi_3_1(document: dict[str, Any]) -> None:
 def test_document_lists_exactly_the_served_routes(app: Flask, document: dict[str, Any]) -> None:
     served = set()
     for rule in app.url_map.iter_rules():
-        access = get_access(app.view_functions[rule.endpoint])
+        access = find_access(app.view_functions[rule.endpoint])
         assert access is not None
         if rule.rule in PAGES or access.session:  # pages are for people
             continue
@@ -115,7 +115,7 @@ def test_document_lists_exactly_the_served_routes(app: Flask, document: dict[str
 def test_every_operation_documents_its_scopes(app: Flask, document: dict[str, Any]) -> None:
     stated = {}
     for rule in app.url_map.iter_rules():
-        access = get_access(app.view_functions[rule.endpoint])
+        access = find_access(app.view_functions[rule.endpoint])
         for method in rule.methods:
             stated[f"{method} {openapi_path(rule.rule)}"] = access
     scopes = document["components"]["securitySchemes"]["token"]["flows"]["clientCredentials"][
@@ -158,7 +158,7 @@ def test_examples_match_their_schemas(document: dict[str, Any]) -> None:
 def test_request_examples_pass_endpoint_validation(app: Flask) -> None:
     read = 0
     for view in app.view_functions.values():
-        endpoint = get_endpoint(view)
+        endpoint = find_endpoint(view)
         if endpoint is not None and endpoint.body is not None:
             assert endpoint.examples
             for example in endpoint.examples.values():
@@ -200,7 +200,7 @@ def test_parameters_and_request_fields_have_descriptions(
         for parameter in operation.get("parameters", ()):
             assert parameter.get("description"), (label, parameter["name"])
     for view in app.view_functions.values():
-        endpoint = get_endpoint(view)
+        endpoint = find_endpoint(view)
         if endpoint is not None and endpoint.body is not None:
             body = endpoint.body.model_json_schema()
             for schema in (body, *body.get("$defs", {}).values()):

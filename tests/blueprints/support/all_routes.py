@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from flask import Flask
 
-from blueprints.api_common.auth import Access, get_access
+from blueprints.api_common.auth import Access, find_access
 from tests.blueprints.support.route_requests import CALLS, Ids
 from tests.browser.pages import build_url
 
@@ -31,7 +31,7 @@ def iter_routes(app: Flask, ids: Ids, values: Mapping[str, str]) -> Iterator[Rou
         KeyError: An API route has no entry in CALLS, or a URL variable has no value.
     """
     for rule in app.url_map.iter_rules():
-        access = get_access(app.view_functions[rule.endpoint])
+        access = find_access(app.view_functions[rule.endpoint])
         for method in sorted(rule.methods - {"HEAD"}):
             if access.session or access.public_reason:
                 url = build_url(rule, PUBLIC_VALUES | values)

@@ -9,7 +9,7 @@ from typing import Any
 from flask import Flask
 from werkzeug.routing import Rule
 
-from blueprints.api_common.auth import Access, get_access
+from blueprints.api_common.auth import Access, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request
 from tests.blueprints.support.callbacks import SECRET
@@ -298,7 +298,7 @@ def token_rules(app: Flask) -> list[tuple[Rule, str, Access]]:
     """(rule, method, access) of every route with a token; HEAD goes with GET."""
     found = []
     for rule in app.url_map.iter_rules():
-        access = get_access(app.view_functions[rule.endpoint])
+        access = find_access(app.view_functions[rule.endpoint])
         assert access is not None, f"{rule.rule} does not state who may call it"
         if not access.public_reason and not access.session:
             found += [

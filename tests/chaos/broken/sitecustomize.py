@@ -124,7 +124,7 @@ def resume_after_takeover(resume: Any) -> None:
 
     def ignore_later_claims(session: Any, claim: Any, lapse: Any, *more: Any, **named: Any) -> Any:
         TRANSITIONS[Trigger.RESUME] = allowed._replace(sources=(*allowed.sources, State.CLAIMED))
-        newest = resume.rows.find_event(session, lapse.event_id).row.claim_generation
+        newest = resume.rows.get_event(session, lapse.event_id).row.claim_generation
         return resolve(session, claim, lapse._replace(generation=newest), *more, **named)
 
     resume._resolve_lapse = ignore_later_claims

@@ -106,7 +106,7 @@ class ReportedEvent(PlainEvent):
 class AwaitedEvent(PlainEvent):
     def publish(self) -> bytes:
         event_id = super().publish()
-        self.inbox.run(lambda s: waiting.mark_awaited(s, rows.find_event(s, event_id)))
+        self.inbox.run(lambda s: waiting.mark_awaited(s, rows.get_event(s, event_id)))
         return event_id
 
     def check(self, target: Status) -> None:
@@ -272,7 +272,7 @@ def test_transition_has_all_its_consequences(
 
 
 def check_derived_rows(event: PlainEvent, target: Status) -> None:
-    stored = event.inbox.run(lambda session: rows.find_event(session, event.id))
+    stored = event.inbox.run(lambda session: rows.get_event(session, event.id))
     assert STATUS_BY_STATE[stored.state] is target
     assert event.inbox.run(lambda session: find_wrong_entries(session.connection())) == []
     since = event.read(select(EventFailure.quarantined_at).filter_by(event_id=event.id))

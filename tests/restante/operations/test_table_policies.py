@@ -72,7 +72,7 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
         for table, policy in POLICIES.items()
         if isinstance(policy.pruning, PrunedBy) and policy.pruning not in deleted_by[table]
     } == {}
-    for table in (InboxEvent, EventFailure, EventHistory):
+    for table in (InboxEvent.__table__, EventFailure, EventHistory):
         query = select(table.c.event_id)
         left = database.run(lambda s, query=query: set(s.scalars(query)))
         assert left == {full.quarantined_id}, table.name
@@ -88,11 +88,14 @@ def test_jobs_leave_a_suspended_tenant_alone_until_it_is_resumed(database: TestD
         results = {job.name: job.run_once() for job in jobs}
         database.run(lambda session: lease_callbacks(session, Capacity()))
     after = dump(database)
-    frozen = [ArchivedEvent, *(table for table, policy in POLICIES.items() if policy.suspends)]
+    frozen = [
+        ArchivedEvent.__table__,
+        *(table for table, policy in POLICIES.items() if policy.suspends),
+    ]
     # Deadlines still pass: the scheduled event has entered its inbox.
     changed = {table.name for table in frozen if after[table] != before[table]}
     assert changed == {"restante_inbox"}
-    assert len(after[InboxEvent]) == len(before[InboxEvent]) + 1
+    assert len(after[InboxEvent.__table__]) == len(before[InboxEvent.__table__]) + 1
     assert [name for name, result in results.items() if result.get("more")] == []
     full.set_suspended(suspended=False)
     assert next(job for job in jobs if job.name == "retention").run_once()["pruned"] == 1

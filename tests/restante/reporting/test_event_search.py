@@ -19,7 +19,7 @@ from restante.models.members import Role
 from restante.operations.restore import restore_inboxes
 from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
-from restante.reporting.search_terms import find_event_values
+from restante.reporting.search_terms import load_event_values
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 
@@ -100,7 +100,7 @@ def test_values_of_scheduled_events_are_found(database: TestDatabase, inbox: Age
     inbox.publish(type="yearly.report", ordering_key='Yearly "ü"', delay_seconds=3_600)
     make_tenant(database).agent().publish(type="yearly.foreign", delay_seconds=3_600)
     administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    search = partial(find_event_values, admin=administrator, limit=5)
+    search = partial(load_event_values, admin=administrator, limit=5)
     assert inbox.run(partial(search, text="EARLY")).by_field["type"] == ["yearly.report"]
     assert inbox.run(partial(search, text='yearly "ü')).by_field["ordering_key"] == ['Yearly "ü"']
 
@@ -111,7 +111,7 @@ def test_erased_keys_are_not_found(inbox: AgentInbox) -> None:
     inbox.run(lambda s: erase(s, inbox.tenant.id, "test", event_ids=[erased]))
     assert find(inbox, correlation_id="person") == find(inbox, ordering_key="person") == []
     administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    values = inbox.run(lambda s: find_event_values(s, administrator, "person", limit=5))
+    values = inbox.run(lambda s: load_event_values(s, administrator, "person", limit=5))
     assert not any(values.by_field.values())
 
 

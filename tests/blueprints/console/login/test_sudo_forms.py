@@ -7,7 +7,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from sqlalchemy import select
 
-from blueprints.api_common.auth import get_access
+from blueprints.api_common.auth import find_access
 from blueprints.console.common.guard import find_sudo_form
 from restante.members.links import create_link
 from restante.models.members import FormDraft, LinkPurpose, Member, Role
@@ -165,7 +165,7 @@ def test_every_sudo_form_has_a_label(world: World) -> None:
         for rule in world.app.url_map.iter_rules()
         if rule.endpoint.startswith(CONSOLE)
         and "POST" in (rule.methods or ())
-        and (access := get_access(world.app.view_functions[rule.endpoint])) is not None
+        and (access := find_access(world.app.view_functions[rule.endpoint])) is not None
         and access.permission is not None
         and RULES[access.permission].requires_sudo
     }

@@ -10,7 +10,7 @@ import pytest
 from restante.errors import CursorGone, NotFound, StaleClaim
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Release
-from restante.inbox.rows import find_event
+from restante.inbox.rows import get_event
 from restante.inbox.timers import MAX_IN_GROUP
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, RunSeparately
@@ -76,7 +76,7 @@ def test_each_ack_keeps_its_own_result(inbox: AgentInbox, tenant: Tenant) -> Non
     cases = list(zip(inboxes, held, results, strict=True))
     run_group(inbox, settle_and_claim, *(exchange_request(i, ack(e, r)) for i, e, r in cases))
     for recipient, event, result in cases:
-        stored = recipient.run(lambda session, event=event: find_event(session, event.id))
+        stored = recipient.run(lambda session, event=event: get_event(session, event.id))
         assert (stored.state, stored.row.result, stored.row.payload) == (
             State.COMPLETED,
             result,

@@ -11,7 +11,7 @@ from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.ids import new_id
 from restante.inbox import lapses
-from restante.inbox.failures import get_superseded_by, mark_superseded
+from restante.inbox.failures import find_superseded_by, mark_superseded
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.publishing.receipts import get_receipt, watch_receipt
 from restante.inbox.waiting import NoOutcome
@@ -224,7 +224,7 @@ def test_discarded_event_keeps_the_link_to_its_replacement(inbox: AgentInbox) ->
     inbox.run(lambda s: mark_superseded(s, event.id, replacement_id))
     inbox.discard(event.id)
     assert inbox.resume(FIRST, event) == []
-    assert inbox.run(lambda s: get_superseded_by(s, event.id)) == replacement_id
+    assert inbox.run(lambda s: find_superseded_by(s, event.id)) == replacement_id
 
 
 def test_erasing_a_resumed_event_deletes_the_draft_of_its_amendment(inbox: AgentInbox) -> None:
