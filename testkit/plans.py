@@ -181,7 +181,9 @@ def faults(engine: Engine, cost: Cost, *, sorts: bool = False) -> list[Step]:
     """Return the steps that scan a large table or index, merge indexes or sort unexpectedly."""
     found = []
     for statement in cost.statements:
-        if not statement.upper().startswith(("SELECT", "UPDATE", "DELETE", "SET STATEMENT")):
+        if not statement.upper().startswith(
+            ("SELECT", "(SELECT", "UPDATE", "DELETE", "SET STATEMENT")
+        ):
             continue
         for step in plan(engine, statement):
             wrong = step.access in ("ALL", "index", "index_merge")

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
@@ -87,6 +89,17 @@ def get_client(
     if locked:
         session.execute(select(Client.principal_id).where(*conditions).with_for_update())
     return get_or_raise(session, select(Client).where(*conditions))
+
+
+def load_agents(session: Session, tenant_id: bytes, agent_ids: Sequence[bytes]) -> list[Client]:
+    """Return the owners of some of the tenant's inboxes in the order given, or raise NotFound."""
+    if not agent_ids:
+        return []
+    agents = session.scalars(select(Client).where(Client.principal_id.in_(agent_ids)))
+    by_id = {agent.id: agent for agent in agents if agent.tenant_id == tenant_id}
+    if by_id.keys() != set(agent_ids):
+        raise NotFound
+    return [by_id[agent_id] for agent_id in agent_ids]
 
 
 def load_agent(session: Session, tenant_id: bytes, agent_id: bytes) -> Client:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from enum import StrEnum
 
-from sqlalchemy import Select, and_, or_, select
+from sqlalchemy import Select, and_, bindparam, or_, select
 from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts.admin import AdminCaller
@@ -18,7 +18,7 @@ from restante.ids import Prefix, parse_id
 from restante.models.callbacks import Callback, CallbackStatus
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.storage.loading import count_rows, get_or_raise
+from restante.storage.loading import get_or_raise, select_count
 from restante.storage.pagination import Page, fetch_page
 
 
@@ -183,11 +183,13 @@ COUNT_CAP = 100
 def count_callbacks(session: Session, admin: AdminCaller) -> int:
     """Count the tenant's callbacks that wait for approval, up to `COUNT_CAP` + 1."""
     admin.require(Permission.CALLBACKS_READ)
-    status = CallbackStatus.PENDING_APPROVAL
-    matching = select(Callback.callback_id).where(
-        Callback.tenant_id == admin.tenant_id, Callback.status == status
-    )
-    return count_rows(session, matching.limit(COUNT_CAP + 1))
+    return session.execute(_COUNT_PENDING, {"tenant": admin.tenant_id}).scalar_one()
+
+
+_PENDING = select(Callback.callback_id).where(
+    Callback.tenant_id == bindparam("tenant"), Callback.status == CallbackStatus.PENDING_APPROVAL
+)
+_COUNT_PENDING = select_count(_PENDING.limit(COUNT_CAP + 1))
 
 
 _IS_FAILING = and_(

@@ -86,6 +86,12 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     permissions = load_delivery_permissions(session, agent_ids)
     paused = _load_paused(session, agent_ids)
     attempts, found = load_recent_attempts(session, admin, hooks), []
+    rejected = {
+        hook.id: event_ids_of(latest_failures(attempts[hook.id]))
+        for hook in hooks
+        if hook.rejections and not hook.failures
+    }
+    delays = _load_delays(session, set().union(*rejected.values()))
     for hook in hooks:
         is_allowed, granted = may_diagnose(admin, hook), permissions.get(hook.agent_id)
         projects = () if granted is None else granted.projects(hook.mode, hook.projects)
@@ -98,6 +104,8 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
         failures = latest_failures(recent)
         condition = _classify(hook, recent, next((c for c in obstacles if obstacles[c]), None), now)
         is_failing = condition is Condition.FAILING
+        retries = [hook.next_try_at, *map(delays.get, rejected.get(hook.id, ()))]
+        next_retry = min((at for at in retries if at and at > now), default=None)
         found.append(
             Health(
                 hook,
@@ -105,7 +113,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
                 tuple(project.slug for project in projects),
                 recent,
                 failures,
-                _find_next_retry(session, hook, failures, now) if is_failing else None,
+                next_retry if is_failing else None,
                 hook.challenge_cause if is_allowed else None,
             )
         )
@@ -216,13 +224,8 @@ def _load_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
     return set(session.scalars(query))
 
 
-def _find_next_retry(
-    session: Session, hook: Callback, failures: Sequence[DeliveryAttempt], now: datetime
-) -> datetime | None:
-    times = [hook.next_try_at]
-    if not hook.failures and (event_ids := event_ids_of(failures)):
-        query = select_by_event_id(InboxEvent.not_before).where(
-            InboxEvent.event_id.in_(sorted(event_ids)), InboxEvent.state == State.DELAYED
-        )
-        times += session.scalars(query)
-    return min((at for at in times if at is not None and at > now), default=None)
+def _load_delays(session: Session, event_ids: set[bytes]) -> dict[bytes, datetime]:
+    query = select_by_event_id(InboxEvent.event_id, InboxEvent.not_before).where(
+        InboxEvent.event_id.in_(sorted(event_ids)), InboxEvent.state == State.DELAYED
+    )
+    return {row.event_id: row.not_before for row in session.execute(query)} if event_ids else {}

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Select, select
+from sqlalchemy import ColumnElement, Select, bindparam, select
 from sqlalchemy.orm import Session, defer, joinedload
 
 from restante.accounts.admin import AdminCaller
 from restante.coordination.routing import list_decisions
-from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -21,7 +19,7 @@ from restante.models.coordination import Assignment, AssignmentEvent, Assignment
 from restante.permissions.roles import Permission
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.loading import count_rows, get_or_raise
+from restante.storage.loading import get_or_raise, select_count
 
 COUNT_CAP = 1_000
 STATE_ORDER = (
@@ -93,19 +91,23 @@ def list_assignments(
 
 def count_unroutable(session: Session, admin: AdminCaller) -> int:
     """Count the tenant's unroutable assignments, stopping at COUNT_CAP + 1."""
-    return _count(session, admin, Assignment.state == AssignmentState.UNROUTABLE)
+    admin.require(Permission.EVENTS_READ)
+    return session.execute(_COUNT_UNROUTABLE, {"tenant": admin.tenant_id}).scalar_one()
 
 
 def count_held(session: Session, admin: AdminCaller, agent_id: bytes) -> int:
     """Count the assignments that an agent holds, stopping at COUNT_CAP + 1."""
-    held = (Assignment.agent_id == agent_id, Assignment.state == AssignmentState.ASSIGNED)
-    return _count(session, admin, *held)
-
-
-def _count(session: Session, admin: AdminCaller, *conditions: ColumnElement[bool]) -> int:
     admin.require(Permission.EVENTS_READ)
-    query = select(Assignment.assignment_id).where(Assignment.tenant_id == admin.tenant_id)
-    return count_rows(session, query.where(*conditions).limit(COUNT_CAP + 1))
+    return session.execute(_COUNT_HELD, {"tenant": admin.tenant_id, "agent": agent_id}).scalar_one()
+
+
+def _select_count(state: AssignmentState, *conditions: ColumnElement[bool]) -> Select[int]:
+    query = select(Assignment.assignment_id).where(Assignment.tenant_id == bindparam("tenant"))
+    return select_count(query.where(Assignment.state == state, *conditions).limit(COUNT_CAP + 1))
+
+
+_COUNT_UNROUTABLE = _select_count(AssignmentState.UNROUTABLE)
+_COUNT_HELD = _select_count(AssignmentState.ASSIGNED, Assignment.agent_id == bindparam("agent"))
 
 
 def read_assignment(
@@ -122,8 +124,10 @@ def read_assignment(
         )
         .where(AssignmentEvent.assignment_id == row.id)
         .order_by(AssignmentEvent.event_id)
-    )
+    ).all()
     now = database_now(session)
+    events = rows.load_events(session, [r.event_id for r in event_rows], without=CONTENT_COLUMNS)
+    statuses = {id_: STATUS_BY_STATE[effective_state(e.row, now)] for id_, e in events.items()}
     return AssignmentDetail(
         row,
         list_decisions(session, row.id),
@@ -131,19 +135,11 @@ def read_assignment(
             AssignmentEventStatus(
                 encode_id(Prefix.EVENT, event_row.event_id),
                 encode_id(Prefix.AGENT, event_row.agent_id),
-                _status(session, event_row.event_id, now),
+                statuses.get(event_row.event_id),
             )
-            for event_row in event_rows.all()
+            for event_row in event_rows
         ],
     )
-
-
-def _status(session: Session, event_id: bytes, now: datetime) -> Status | None:
-    try:
-        found = rows.get_event(session, event_id, without=CONTENT_COLUMNS)
-    except NotFound:
-        return None
-    return STATUS_BY_STATE[effective_state(found.row, now)]
 
 
 def _select_assignments() -> Select[Assignment]:

@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import bindparam, insert, literal, select, update
+from sqlalchemy import bindparam, insert, select, update
 from sqlalchemy.orm import Session
 
 from restante import errors
@@ -32,7 +32,8 @@ from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.loading import count_rows, insert_many
+from restante.storage.loading import insert_many, select_count
+from restante.storage.statements import RepeatedSelect
 from restante.storage.transaction import retry_on_duplicate
 
 
@@ -165,15 +166,17 @@ def lock_entries(
 
 def count_keys(session: Session, agent_id: bytes, project_ids: Collection[bytes]) -> Counter[bytes]:
     """Return the number of the agent's keys in each project."""
-    counts: Counter[bytes] = Counter()
-    for project_id in project_ids:
-        keys = select(literal(1).label("one")).where(
-            MemoryEntry.agent_id == agent_id,
-            MemoryEntry.project_id == project_id,
-            MemoryEntry.deleted_at.is_(None),
-        )
-        counts[project_id] = count_rows(session, keys.limit(caps.MEMORY_KEYS.limit))
-    return counts
+    values = {"agent": agent_id, "limit": caps.MEMORY_KEYS.limit}
+    counts = _COUNT_KEYS.rows_for_each(session, [values | {"project": id_} for id_ in project_ids])
+    return Counter({id_: row[0] for id_, (row,) in zip(project_ids, counts, strict=True)})
+
+
+_KEYS = select(MemoryEntry.agent_id).where(
+    MemoryEntry.agent_id == bindparam("agent"),
+    MemoryEntry.project_id == bindparam("project"),
+    MemoryEntry.deleted_at.is_(None),
+)
+_COUNT_KEYS = RepeatedSelect(select_count(_KEYS.limit(bindparam("limit"))))
 
 
 def save_entries(

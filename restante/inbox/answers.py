@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TypedDict
 
 from sqlalchemy import select
@@ -28,3 +29,9 @@ def load_answered_by(session: Session, event_id: bytes) -> AnsweredBy | None:
     query = select(Answer.member_id, Answer.email).filter_by(event_id=event_id)
     row = session.execute(query).first()
     return None if row is None else build_answered_by(row.member_id, row.email)
+
+
+def load_answers(session: Session, event_ids: Sequence[bytes]) -> dict[bytes, Answer]:
+    """Return the answers that people gave to these events, by event id."""
+    query = select(Answer).where(Answer.event_id.in_(event_ids))
+    return {answer.event_id: answer for answer in session.scalars(query)} if event_ids else {}

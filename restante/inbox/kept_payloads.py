@@ -7,7 +7,7 @@ deletes them when they expire.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
 from sqlalchemy import bindparam, insert, select
@@ -40,10 +40,15 @@ def keep_payloads(
 
 def load_kept_payload(session: Session, event_id: bytes) -> bytes | None:
     """Return a completed event's payload, or None if it was not kept or its time has passed."""
-    query = select(KeptPayload.payload).where(
-        KeptPayload.event_id == event_id, KeptPayload.expires_at > database_now(session)
+    return load_kept_payloads(session, [event_id]).get(event_id)
+
+
+def load_kept_payloads(session: Session, event_ids: Sequence[bytes]) -> dict[bytes, bytes | None]:
+    """Return the payloads that are still kept for these events, by id."""
+    query = select(KeptPayload.event_id, KeptPayload.payload).where(
+        KeptPayload.event_id.in_(event_ids), KeptPayload.expires_at > database_now(session)
     )
-    return session.scalar(query)
+    return {row.event_id: row.payload for row in session.execute(query)}
 
 
 _KEEP = CompiledStatement(

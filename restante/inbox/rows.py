@@ -108,13 +108,9 @@ class LocatedEvent:
     row: Any
 
 
-_LIVE = (
-    select(InboxEvent.__table__, *EventContent.__table__.c["envelope", "options", *CONTENT_COLUMNS])
-    .join(EventContent, indexes.is_event_of(EventContent.__table__))
-    .where(InboxEvent.event_id == bindparam("event"))
-)
-_SCHEDULED = select(ScheduledEvent.__table__).where(ScheduledEvent.event_id == bindparam("event"))
-_ARCHIVED = select(ArchivedEvent.__table__).filter_by(event_id=bindparam("event"))
+_LIVE = select(
+    InboxEvent.__table__, *EventContent.__table__.c["envelope", "options", *CONTENT_COLUMNS]
+).join(EventContent, indexes.is_event_of(EventContent.__table__))
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
 _ENVELOPES: tuple[AnySelect, ...] = (
     select(ScheduledEvent.event_id, ScheduledEvent.project_id, ScheduledEvent.envelope),
@@ -134,22 +130,41 @@ def get_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = (
     for table, query in _lookups(without):
         row = session.execute(query, {"event": event_id}).first()
         if row is not None:
-            number = getattr(row, "sequence_number", None)
-            return LocatedEvent(
-                event_id, row.recipient_id, row.project_id, number, State(row.state), table, row
-            )
+            return _locate(table, row)
     raise NotFound
 
 
+def load_events(
+    session: Session, event_ids: Sequence[bytes], *, without: tuple[str, ...] = ()
+) -> dict[bytes, LocatedEvent]:
+    """Return those of the events that exist, by id and in the order given. See `get_event`."""
+    found: dict[bytes, LocatedEvent] = {}
+    for table, query in _lookups(without, many=True):
+        if missing := [event_id for event_id in event_ids if event_id not in found]:
+            rows = session.execute(query, {"event": missing})
+            found |= {row.event_id: _locate(table, row) for row in rows}
+    return {event_id: found[event_id] for event_id in event_ids if event_id in found}
+
+
+def _locate(table: str, row: Any) -> LocatedEvent:
+    number, state = getattr(row, "sequence_number", None), State(row.state)
+    return LocatedEvent(row.event_id, row.recipient_id, row.project_id, number, state, table, row)
+
+
 @cache
-def _lookups(without: tuple[str, ...]) -> list[tuple[str, AnySelect]]:
-    queries = (
-        ("agent_inbox", _LIVE),
-        ("scheduled_event", _SCHEDULED),
-        ("archived_event", _ARCHIVED),
-        ("agent_inbox", _LIVE),  # It may have become due between the first two lookups.
-    )
-    return [(table, without_columns(query, without)) for table, query in queries]
+def _lookups(without: tuple[str, ...], *, many: bool = False) -> list[tuple[str, AnySelect]]:
+    def narrow(query: AnySelect) -> AnySelect:
+        column = query.selected_columns.event_id
+        value = bindparam("event", type_=column.type, expanding=many)
+        return without_columns(query, without).where(column.in_(value) if many else column == value)
+
+    live = narrow(join_content(select_by_event_id(*_LIVE.selected_columns)) if many else _LIVE)
+    return [
+        ("agent_inbox", live),
+        ("scheduled_event", narrow(select(ScheduledEvent.__table__))),
+        ("archived_event", narrow(select(ArchivedEvent.__table__))),
+        ("agent_inbox", live),  # It may have become due between the first two lookups.
+    ]
 
 
 def get_tenant_event(

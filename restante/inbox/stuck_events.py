@@ -8,11 +8,11 @@ from typing import NamedTuple
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.accounts.clients import get_client
+from restante.accounts.clients import load_agents
 from restante.ids import Prefix, encode_id
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.lifecycle import ENDED_STATES
-from restante.models.accounts import Client, PrincipalKind
+from restante.models.accounts import Client
 from restante.models.inbox import InboxEvent, InboxOutage
 from restante.models.types import not_null
 
@@ -41,12 +41,9 @@ def list_stuck_events(
         )
         .limit(limit)
     )
+    rows = session.execute(query).all()
+    agents = load_agents(session, tenant_id, [row.recipient_id for row in rows])
     return [
-        StuckEvent(
-            encode_id(Prefix.EVENT, event_id),
-            not_null(first_claimed_at),
-            get_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id)),
-            reason,
-        )
-        for event_id, first_claimed_at, agent_id, reason in session.execute(query).all()
+        StuckEvent(encode_id(Prefix.EVENT, event_id), not_null(first_claimed_at), agent, reason)
+        for (event_id, first_claimed_at, _, reason), agent in zip(rows, agents, strict=True)
     ]

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import zip_longest
 
-from sqlalchemy import func
+from sqlalchemy import bindparam, func
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -24,6 +24,7 @@ from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import EVENT_SENDER, EVENT_TYPE, FailureFilter
+from restante.storage.statements import RepeatedSelect
 
 MAX_GROUPS = 100
 VARIANT_SCAN_LIMIT = 20
@@ -69,7 +70,9 @@ def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) ->
         .order_by(func.count().desc(), signature)
         .limit(MAX_GROUPS)
     )
-    samples = (
+    if not (counted := session.execute(groups).all()):
+        return []
+    samples = RepeatedSelect(
         select_failures(
             tenant_id,
             filters,
@@ -79,9 +82,10 @@ def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) ->
             failure.message,
         )
         .add_columns(EVENT_TYPE.label("type"))
+        .where(signature == bindparam("name"), at == bindparam("at"))
         .order_by(failure.event_id.desc())
         .limit(1)
-    )
+    ).rows_for_each(session, [{"name": name, "at": last_at} for name, _, _, last_at in counted])
     return [
         FailureCause(
             failure_signature=name,
@@ -94,9 +98,9 @@ def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) ->
             code=sample.code,
             message=sample.message,
         )
-        for name, count, first_at, last_at in session.execute(groups).all()
+        for (name, count, first_at, last_at), latest in zip(counted, samples, strict=True)
         # There is no sample if the latest event has left the quarantine since it was counted.
-        for sample in session.execute(samples.where(signature == name, at == last_at))
+        for sample in latest
     ]
 
 
@@ -107,14 +111,17 @@ def mark_variants(
     causes: Sequence[FailureCause],
 ) -> list[FailureCause]:
     """Return the causes with `has_variants` set, judging by the latest events of each."""
-
-    def has_variants(cause: FailureCause) -> bool:
-        of_cause = replace(filters, failure_signature=cause.failure_signature)
-        latest = _select_latest(admin, of_cause, VARIANT_SCAN_LIMIT)
-        messages = session.scalars(latest.with_only_columns(EventFailure.message))
-        return len(set(messages)) > 1
-
-    return [replace(c, has_variants=c.count > 1 and has_variants(c)) for c in causes]
+    if not (names := [cause.failure_signature for cause in causes if cause.count > 1]):
+        return list(causes)
+    hint = replace(filters, failure_signature=names[0]).index_hint()
+    latest = RepeatedSelect(
+        _select_latest(admin, filters, VARIANT_SCAN_LIMIT)
+        .with_only_columns(EventFailure.message)
+        .with_hint(EventFailure, hint, "mysql")
+        .where(EventFailure.failure_signature == bindparam("name"))
+    ).rows_for_each(session, [{"name": name} for name in names])
+    varied = {name for name, rows in zip(names, latest, strict=True) if len(set(rows)) > 1}
+    return [replace(cause, has_variants=cause.failure_signature in varied) for cause in causes]
 
 
 def describe_differences(causes: Sequence[FailureCause]) -> dict[str, str]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import datetime
+from functools import lru_cache
 from typing import Any
 
 import orjson
-from sqlalchemy import and_, or_, select
+from sqlalchemy import Select, and_, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -23,7 +24,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.selection import FailureFilter
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
-from restante.storage.loading import count_rows
+from restante.storage.loading import select_count
 from restante.storage.pagination import Page
 
 COUNT_CAP = 10_000
@@ -35,9 +36,15 @@ def count_quarantined(
 ) -> int:
     """Count the quarantined events of the tenant or of one cause, stopping at `COUNT_CAP` + 1."""
     admin.require(Permission.QUARANTINE_READ)
+    query = _select_count(admin.tenant_id, failure_signature, COUNT_CAP + 1)
+    return session.execute(query).scalar_one()
+
+
+@lru_cache  # Every page of the console shows this count.
+def _select_count(tenant_id: bytes, failure_signature: str | None, limit: int) -> Select[int]:
     filters = FailureFilter(failure_signature=failure_signature)
-    query = select_failures(admin.tenant_id, filters, EventFailure.quarantined_at)
-    return count_rows(session, query.limit(COUNT_CAP + 1))
+    query = select_failures(tenant_id, filters, EventFailure.quarantined_at)
+    return select_count(query.limit(limit))
 
 
 def list_quarantined(

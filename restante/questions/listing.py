@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import Select, and_, func, or_, select
+from sqlalchemy import and_, bindparam, func, or_, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
-from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import indexes, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -31,7 +29,8 @@ from restante.models.types import not_null
 from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.loading import count_rows
+from restante.storage.loading import select_count
+from restante.storage.statements import RepeatedSelect
 
 COUNT_CAP = 99
 """Open questions are counted up to this number."""
@@ -95,22 +94,25 @@ def load_causes(
     is_redacted, causes = bool(load_redacted_paths(session, admin)), {}
     now = database_now(session)
     ids = [not_null(decode_id(Prefix.EVENT, text)) for text in question_ids]
-    for row in list(rows.iter_envelopes(session, ids)) if ids else ():
-        question = orjson.loads(row.envelope)
-        if (cause_id := decode_id(Prefix.EVENT, question["causation_id"] or "")) is None:
-            continue
-        with suppress(NotFound):
-            event = rows.get_event(session, cause_id, without=CONTENT_COLUMNS)
-            if encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
-                envelope = orjson.loads(event.row.envelope)
-                title = None if is_redacted else envelope.get("title")
-                state = effective_state(event.row, now)
-                is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
-                    state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
-                )
-                causes[encode_id(Prefix.EVENT, row.event_id)] = CausingEvent(
-                    question["causation_id"], title or envelope["type"], is_outdated
-                )
+    questions = [
+        (row.event_id, question, cause_id)
+        for row in (rows.iter_envelopes(session, ids) if ids else ())
+        if (question := orjson.loads(row.envelope))["causation_id"]
+        and (cause_id := decode_id(Prefix.EVENT, question["causation_id"]))
+    ]
+    events = rows.load_events(session, [id_ for _, _, id_ in questions], without=CONTENT_COLUMNS)
+    for question_id, question, cause_id in questions:
+        event = events.get(cause_id)
+        if event and encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
+            envelope = orjson.loads(event.row.envelope)
+            title = None if is_redacted else envelope.get("title")
+            state = effective_state(event.row, now)
+            is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
+                state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
+            )
+            causes[encode_id(Prefix.EVENT, question_id)] = CausingEvent(
+                question["causation_id"], title or envelope["type"], is_outdated
+            )
     return causes
 
 
@@ -126,15 +128,17 @@ def list_inboxes(session: Session, person: Member) -> list[Client]:
 
 def count_open(session: Session, person: Member) -> int:
     """Count the questions that a member can answer now, up to `COUNT_CAP` + 1."""
-    return count_rows(session, _select_open(person, database_now(session)).limit(COUNT_CAP + 1))
+    values = {"member": person.id, "now": database_now(session), "limit": COUNT_CAP + 1}
+    return session.execute(_COUNT_OPEN, values).scalar_one()
 
 
 def list_deadlines(
     session: Session, person: Member, now: datetime, *, limit: int
 ) -> list[QuestionDeadline]:
     """Return up to `limit` of a member's open questions, with one query that takes no locks."""
-    query = _select_open(person, now).add_columns(InboxEvent.expires_at, Client.name)
-    return [QuestionDeadline(*row) for row in session.execute(query.limit(limit))]
+    query = _OPEN.add_columns(InboxEvent.expires_at, Client.name)
+    values = {"member": person.id, "now": now, "limit": limit}
+    return [QuestionDeadline(*row) for row in session.execute(query, values)]
 
 
 def sum_inbox_heads(session: Session, person: Member) -> int:
@@ -148,12 +152,9 @@ def list_queue(session: Session, person: Member, inboxes: Sequence[Client]) -> l
     if not inboxes:
         return []
     refresh_summaries(session, [SummaryQuery(agent.id, ()) for agent in inboxes])
-    query = _select_open(person, database_now(session)).limit(MAX_PER_INBOX)
-    return sorted(
-        QueuedQuestion(*row)
-        for agent in inboxes
-        for row in session.execute(query.where(Answerer.agent_id == agent.id))
-    )
+    values = {"member": person.id, "now": database_now(session), "limit": MAX_PER_INBOX}
+    queues = _OPEN_IN_INBOX.rows_for_each(session, [values | {"agent": a.id} for a in inboxes])
+    return sorted(QueuedQuestion(r.available_at, r.event_id) for queue in queues for r in queue)
 
 
 def list_open(
@@ -176,7 +177,7 @@ def list_open(
     if (after := _decode_position(session, key, token)) is not None:
         queue = [item for item in queue if item > after]
     page, next_token = pagination.paginate(session, key, queue, limit, list)
-    events = (rows.get_event(session, item.event_id) for item in page)
+    events = rows.load_events(session, [item.event_id for item in page]).values()
     questions = [_build_open(event) for event in events if event.row.payload is not None]
     return pagination.Page(questions, next_token)
 
@@ -242,32 +243,32 @@ def audit_reads(
 
 
 _TARGET_INDEX_HINT = "FORCE INDEX (ix_restante_audit_entry_chain_id_target_number)"
-
-
-def _select_open(person: Member, now: datetime) -> Select[datetime, bytes]:
-    """Select the fields of a `QueuedQuestion`. Each inbox and project is one range of the queue."""
-    in_queue = and_(
-        QueueEntry.recipient_id == Answerer.agent_id,
-        QueueEntry.project_id == Project.project_id,
-        QueueEntry.state == State.CLAIMABLE.value,
+# Each inbox and project is one range of the queue.
+_IN_QUEUE = and_(
+    QueueEntry.recipient_id == Answerer.agent_id,
+    QueueEntry.project_id == Project.project_id,
+    QueueEntry.state == State.CLAIMABLE.value,
+)
+_OPEN = (
+    select(InboxEvent.available_at, InboxEvent.event_id)
+    .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+    .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
+    .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
+    .select_from(Answerer)
+    .join(Client, Client.principal_id == Answerer.agent_id)
+    .join(Project, Project.tenant_id == Client.tenant_id)
+    .join(QueueEntry, _IN_QUEUE)
+    .join(InboxEvent, indexes.is_event_of(QueueEntry.__table__))
+    .where(
+        Answerer.member_id == bindparam("member"),
+        Client.status == ClientStatus.ACTIVE.value,
+        ~Client.paused,
+        or_(InboxEvent.expires_at.is_(None), InboxEvent.expires_at > bindparam("now")),
     )
-    return (
-        select(InboxEvent.available_at, InboxEvent.event_id)
-        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
-        .with_hint(InboxEvent, "FORCE INDEX (PRIMARY)", "mysql")
-        .select_from(Answerer)
-        .join(Client, Client.principal_id == Answerer.agent_id)
-        .join(Project, Project.tenant_id == Client.tenant_id)
-        .join(QueueEntry, in_queue)
-        .join(InboxEvent, indexes.is_event_of(QueueEntry.__table__))
-        .where(
-            Answerer.member_id == person.id,
-            Client.status == ClientStatus.ACTIVE.value,
-            ~Client.paused,
-            or_(InboxEvent.expires_at.is_(None), InboxEvent.expires_at > now),
-        )
-    )
+    .limit(bindparam("limit"))
+)
+_COUNT_OPEN = select_count(_OPEN)
+_OPEN_IN_INBOX = RepeatedSelect(_OPEN.where(Answerer.agent_id == bindparam("agent")))
 
 
 def _build_open(event: rows.LocatedEvent) -> OpenQuestion:

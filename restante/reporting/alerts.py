@@ -6,17 +6,18 @@ ending logins, a full disk, and inboxes that are nearly full, growing, stalled o
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import islice
+from itertools import compress
 
 from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.accounts.clients import load_agent
+from restante.accounts.clients import load_agents
 from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import list_ending_logins
 from restante.bulk.remaining import list_stopped_jobs
@@ -49,6 +50,7 @@ from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
+from restante.storage.statements import RepeatedSelect, Values
 
 MAX_NEARLY_FULL = 20
 
@@ -67,22 +69,21 @@ def _list_nearly_full(
 ) -> list[NearlyFullInbox]:
     """Return up to 20 inboxes that are at least 80% full, fullest first."""
     default_limit = context(session).limits.max_pending
-    lower_limits = select(Client.principal_id, Client.max_pending).where(
-        Client.tenant_id == tenant_id,
-        Client.max_pending < default_limit,
+    is_removed = Client.status == ClientStatus.REMOVED
+    exceptions = select(Client.principal_id, Client.max_pending, is_removed).where(
+        Client.tenant_id == tenant_id, (Client.max_pending < default_limit) | is_removed
     )
-    limits = {row.principal_id: row.max_pending for row in session.execute(lower_limits)}
-    found: list[NearlyFullInbox] = []
-    for depth in sorted(
-        depths, key=lambda d: -d.unsettled / limits.get(d.recipient_id, default_limit)
-    ):
-        limit = limits.get(depth.recipient_id, default_limit)
-        if depth.unsettled < inbox_reports.NEARLY_FULL * limit or len(found) == MAX_NEARLY_FULL:
-            break
-        agent = load_agent(session, tenant_id, depth.recipient_id)
-        if agent.status is not ClientStatus.REMOVED:
-            found.append(NearlyFullInbox(agent, depth.unsettled, limit))
-    return found
+    limits = {
+        id_: None if removed else limit for id_, limit, removed in session.execute(exceptions)
+    }
+    full = {
+        depth.recipient_id: (depth.unsettled, limit)
+        for depth in depths
+        if (limit := limits.get(depth.recipient_id, default_limit))
+        and depth.unsettled >= inbox_reports.NEARLY_FULL * limit
+    }
+    ids = sorted(full, key=lambda id_: -full[id_][0] / full[id_][1])[:MAX_NEARLY_FULL]
+    return [NearlyFullInbox(a, *full[a.id]) for a in load_agents(session, tenant_id, ids)]
 
 
 STALL_THRESHOLD = timedelta(minutes=1)
@@ -116,24 +117,26 @@ def list_stalled_events(
     tenant_id = admin.tenant_id
     projects = [item.id for item in load_projects(session, tenant_id).values()]
     cutoff = database_now(session) - STALL_THRESHOLD
-    found = []
-    for overview in overviews:
-        if overview.outage or not (
-            overview.counts[Status.PENDING] or overview.counts[Status.CLAIMED]
-        ):
-            continue
-        params = {"tenant": tenant_id, "recipient": overview.agent.id, "before": cutoff}
-        ends = list(session.scalars(_EXPIRED_LEASES, params))
-        if projects and session.execute(_HAS_FAILED, params).first():
-            for id_ in projects:
-                ends += session.scalars(_REQUEUED_AFTER_EXPIRY, {**params, "project": id_})
-        if ends:
-            found.append(StalledEvents(overview, len(ends), min(ends)))
+    busy = {
+        item.agent.id: item
+        for item in overviews
+        if not item.outage and (item.counts[Status.PENDING] or item.counts[Status.CLAIMED])
+    }
+    inboxes: list[Values] = [
+        {"tenant": tenant_id, "recipient": id_, "before": cutoff} for id_ in busy
+    ]
+    failed = compress(inboxes, _HAS_FAILED.rows_for_each(session, inboxes))
+    queues: list[Values] = [{**inbox, "project": id_} for inbox in failed for id_ in projects]
+    ends = defaultdict[bytes, list[datetime]](list)
+    for query, value_sets in ((_EXPIRED_LEASES, inboxes), (_REQUEUED_AFTER_EXPIRY, queues)):
+        for values, rows in zip(value_sets, query.rows_for_each(session, value_sets), strict=True):
+            ends[values["recipient"]] += [row[0] for row in rows]
+    found = [StalledEvents(busy[id_], len(at), min(at)) for id_, at in ends.items() if at]
     return sorted(found, key=lambda item: item.since)
 
 
 # Leases that have expired, but that neither maintenance nor a request has processed yet.
-_EXPIRED_LEASES = (
+_EXPIRED_LEASES = RepeatedSelect(
     select(LeaseEntry.due_at.label("ended_at"))
     .where(
         LeaseEntry.recipient_id == bindparam("recipient"),
@@ -142,7 +145,7 @@ _EXPIRED_LEASES = (
     .order_by(LeaseEntry.due_at)
     .limit(SCAN_LIMIT)
 )
-_HAS_FAILED = (
+_HAS_FAILED = RepeatedSelect(
     select(EventFailure.event_id)
     .with_hint(EventFailure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
     .where(
@@ -155,7 +158,7 @@ _HAS_FAILED = (
 _HEADS = (
     select_claimable(InboxEvent.event_id, InboxEvent.claim_ended_by).limit(SCAN_LIMIT).subquery()
 )
-_REQUEUED_AFTER_EXPIRY = (
+_REQUEUED_AFTER_EXPIRY = RepeatedSelect(
     select(EventFailure.failed_at)
     .join_from(_HEADS, EventFailure, EventFailure.event_id == _HEADS.c.event_id)
     .where(
@@ -265,7 +268,8 @@ def load_alerts(
     depths = measure(session, admin.tenant_id)
     depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
     ids = [depth.recipient_id for depth in depths]
-    overviews = list(_iter_overviews(session, admin.tenant_id, ids[:MAX_INBOXES], now))
+    deepest = load_agents(session, admin.tenant_id, ids[:MAX_INBOXES])
+    overviews = inbox_reports.load_overviews(session, deepest, now)
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
@@ -273,7 +277,7 @@ def load_alerts(
     claimable = held(WaitReason.AGENT)
     overdue = [item for item in claimable if now - not_null(item.oldest_pending_at) >= LONG_WAIT]
     offline = [item for item in claimable if not item.can_claim(now)]
-    expiries = {item.agent.id: find_near_expiry(session, item.agent.id, now) for item in offline}
+    expiries = load_near_expiries(session, [item.agent.id for item in offline], now)
     review = partial(callbacks.list_for_review, session, admin, limit=callbacks.COUNT_CAP + 1)
     can_approve = admin.role and role_allows(admin.role, Permission.CALLBACKS_WRITE)
     logins = list_ending_logins(session, admin, limit=MAX_INBOXES)
@@ -282,9 +286,9 @@ def load_alerts(
         minor_causes=groups[len(causes) :],
         inboxes=overviews,
         covers_all_inboxes=len(ids) <= MAX_INBOXES,
-        away=[item for item in offline if expiries[item.agent.id] or item in overdue],
+        away=[item for item in offline if item.agent.id in expiries or item in overdue],
         unclaimed=[item for item in overdue if item.can_claim(now)],
-        first_expiry_at=min(filter(None, expiries.values()), default=None),
+        first_expiry_at=min(expiries.values(), default=None),
         nearly_full=_list_nearly_full(session, admin.tenant_id, depths),
         outages=_list_long_outages(session, admin.tenant_id, now),
         stuck_events=list_stuck_events(session, admin.tenant_id, now, limit=MAX_INBOXES),
@@ -320,14 +324,6 @@ def _narrow(
     ]
 
 
-def _iter_overviews(
-    session: Session, tenant_id: bytes, ids: Sequence[bytes], now: datetime
-) -> Iterator[inbox_reports.InboxOverview]:
-    for recipient_id in ids:
-        agent = load_agent(session, tenant_id, recipient_id)
-        yield inbox_reports.load_inbox_overview(session, agent, now)
-
-
 def _list_long_outages(
     session: Session, tenant_id: bytes, now: datetime
 ) -> list[inbox_reports.InboxOverview]:
@@ -341,22 +337,30 @@ def _list_long_outages(
         .order_by(InboxOutage.started_at)
         .limit(SCAN_LIMIT)  # Some of these inboxes may be empty or paused by now.
     )
-    overviews = _iter_overviews(session, tenant_id, session.scalars(query).all(), now)
-    return list(islice((overview for overview in overviews if overview.outage), MAX_INBOXES))
+    agents = load_agents(session, tenant_id, session.scalars(query).all())
+    return [i for i in inbox_reports.load_overviews(session, agents, now) if i.outage][:MAX_INBOXES]
 
 
-def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> datetime | None:
-    """Return when the inbox's first pending event expires, if that is within EXPIRY_WARNING."""
+def load_near_expiries(
+    session: Session, recipient_ids: Sequence[bytes], now: datetime
+) -> dict[bytes, datetime]:
+    """Return when each inbox's first pending event expires, if that is within EXPIRY_WARNING."""
     until = now + EXPIRY_WARNING
-    timers = (
-        select_events(TimerEntry.__table__, InboxEvent.expires_at)
-        .where(TimerEntry.recipient_id == recipient_id, TimerEntry.due_at <= until)
-        .where(TimerEntry.due_at > AT_ONCE)
-        .order_by(TimerEntry.due_at)
-        .limit(SCAN_LIMIT)
-    )
-    expiries = session.scalars(timers)
-    return min((at for at in expiries if at is not None and at <= until), default=None)
+    values = [{"recipient": id_, "after": AT_ONCE, "until": until} for id_ in recipient_ids]
+    return {
+        id_: min(times)
+        for id_, rows in zip(recipient_ids, _TIMERS.rows_for_each(session, values), strict=True)
+        if (times := [row.expires_at for row in rows if row.expires_at and row.expires_at <= until])
+    }
+
+
+_TIMERS = RepeatedSelect(
+    select_events(TimerEntry.__table__, InboxEvent.expires_at)
+    .where(TimerEntry.recipient_id == bindparam("recipient"))
+    .where(TimerEntry.due_at > bindparam("after"), TimerEntry.due_at <= bindparam("until"))
+    .order_by(TimerEntry.due_at)
+    .limit(SCAN_LIMIT)
+)
 
 
 GROWTH_PERIOD = timedelta(minutes=15)

@@ -6,7 +6,7 @@ event's public id also serves as a correlation id, for the conversation that thi
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -22,11 +22,11 @@ from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import failures, rows
-from restante.inbox.answers import AnsweredBy, load_answered_by
+from restante.inbox.answers import AnsweredBy, build_answered_by, load_answers
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import Status
-from restante.models.inbox import EventCorrelation
+from restante.models.inbox import EventCorrelation, EventFailure
 from restante.permissions.roles import Permission
 from restante.reporting import event_detail
 from restante.storage.clock import database_now
@@ -184,7 +184,7 @@ def load_thread(
     )
     events = [
         event_detail.summarize_event(found, now)
-        for found in _iter_events(session, ids[:limit], CONTENT_COLUMNS)
+        for found in rows.load_events(session, ids[:limit], without=CONTENT_COLUMNS).values()
     ]
     listed_ids = {event.event_id for event in events}
     children: dict[str | None, list[event_detail.EventSummary]] = {}
@@ -238,24 +238,23 @@ class ConversationIds:
         return min(cap, self._connection.execute(query).scalar_one() + len(self._named))
 
 
-def _iter_events(
-    session: Session, event_ids: list[bytes], without: tuple[str, ...]
-) -> Iterator[rows.LocatedEvent]:
-    """Yield the events that still exist."""
-    for event_id in event_ids:
-        with suppress(NotFound):
-            yield rows.get_event(session, event_id, without=without)
-
-
 def _load_messages(
     session: Session, event_ids: list[bytes], now: datetime, rules: tuple[str, ...] | None
 ) -> list[Message]:
     """Load the events that still exist. Their contents are left out if `rules` is None."""
-    messages = []
-    for found in _iter_events(session, event_ids, CONTENT_COLUMNS if rules is None else ()):
+    if not event_ids:
+        return []
+    without = CONTENT_COLUMNS if rules is None else ()
+    events = list(rows.load_events(session, event_ids, without=without).values())
+    contents = {} if rules is None else event_detail.load_contents(session, events, rules)
+    query = select(*failures.LAST_FAILURE_COLUMNS, EventFailure.event_id)
+    failed = session.execute(query.where(EventFailure.event_id.in_(event_ids)))
+    errors = {row.event_id: failures.build_last_failure(row).error for row in failed}
+    answers, messages = load_answers(session, event_ids), []
+    for found in events:
         row, event = found.row, event_detail.summarize_event(found, now)
         envelope = orjson.loads(row.envelope)
-        error = failures.load_last_failure(session, found.event_id).error
+        error, answer = errors.get(found.event_id), answers.get(found.event_id)
         ended_at = row.finished_at
         if event.status is Status.QUARANTINED:
             ended_at = datetime.fromisoformat(error["at"].removesuffix("Z")) if error else now
@@ -272,8 +271,8 @@ def _load_messages(
                 ended_at=ended_at,
                 archived=found.table == "archived_event",
                 error=error,
-                answered_by=load_answered_by(session, found.event_id) if row.finished_at else None,
-                content=None if rules is None else event_detail.load_content(session, found, rules),
+                answered_by=build_answered_by(answer.member_id, answer.email) if answer else None,
+                content=contents.get(found.event_id),
             )
         )
     return messages

@@ -6,7 +6,7 @@ Content is read separately from metadata, because reading it is audited.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
@@ -23,7 +23,7 @@ from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import failures, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
-from restante.inbox.kept_payloads import load_kept_payload
+from restante.inbox.kept_payloads import load_kept_payload, load_kept_payloads
 from restante.inbox.publishing.follow_ups import get_conversation_id
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
@@ -167,18 +167,26 @@ def read_content(session: Session, admin: AdminCaller, event_id: bytes | None) -
     """
     admin.require(Permission.EVENTS_READ)
     found = rows.get_tenant_event(session, admin.tenant_id, event_id)
-    content = load_content(session, found, load_redacted_paths(session, admin))
+    content = load_contents(session, [found], load_redacted_paths(session, admin))[found.event_id]
     trace = _load_trace(session, found)
     stored = (trace, *(getattr(found.row, name, None) for name in ("result", "progress")))
     _audit_read(session, admin, found, content.payload or next(filter(None, stored), None))
     return content if content.rules else replace(content, trace=trace)
 
 
-def load_content(
-    session: Session, found: rows.LocatedEvent, rules: tuple[str, ...]
-) -> VisibleContent:
-    """Return an event's content after redaction by `rules`. The caller audits the read."""
-    row, stored = found.row, _load_payload(session, found)
+def load_contents(
+    session: Session, events: Sequence[rows.LocatedEvent], rules: tuple[str, ...]
+) -> dict[bytes, VisibleContent]:
+    """Return each event's content after redaction by `rules`, by id. The caller audits the read."""
+    completed = [event.event_id for event in events if event.state is State.COMPLETED]
+    payloads = load_kept_payloads(session, completed) if completed else {}
+    payloads |= {
+        e.event_id: _load_payload(session, e) for e in events if e.event_id not in completed
+    }
+    return {e.event_id: _redact(e.row, payloads.get(e.event_id), rules) for e in events}
+
+
+def _redact(row: Any, stored: bytes | None, rules: tuple[str, ...]) -> VisibleContent:
     payload = None if stored is None else redact_payload(stored, row.envelope, rules)
     if rules:
         return VisibleContent(payload, None, None, rules)
@@ -207,11 +215,15 @@ def load_result(session: Session, admin: AdminCaller, event_id: bytes | None) ->
     return getattr(found.row, "result", None)
 
 
-def load_provider_message(session: Session, admin: AdminCaller, event_id: bytes) -> str | None:
-    """Return the line that a failed harness has sent as its trace, unless redaction applies."""
-    query = select(EventFailure.trace).filter_by(event_id=event_id)
-    text = session.scalar(query) or ""
-    return None if "\n" in text or load_redacted_paths(session, admin) else text
+def load_provider_messages(
+    session: Session, admin: AdminCaller, event_ids: Sequence[bytes]
+) -> dict[bytes, str]:
+    """Return the line that each failed harness has sent as its trace, unless redaction applies."""
+    if not event_ids or load_redacted_paths(session, admin):
+        return {}
+    query = select(EventFailure.event_id, EventFailure.trace)
+    traces = session.execute(query.where(EventFailure.event_id.in_(event_ids)))
+    return {event_id: text for event_id, text in traces if text and "\n" not in text}
 
 
 def find_pull_request_url(session: Session, admin: AdminCaller, event_id: str) -> str | None:

@@ -12,10 +12,10 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, decode_id
 from restante.inbox import rows
+from restante.inbox.answers import load_answers
 from restante.models.accounts import Client
 from restante.models.inbox import ArchivedEvent, InboxEvent
 from restante.models.questions import Answer
-from restante.questions.answering import find_answer
 from restante.questions.payload import decode_string, parse_question
 from restante.reporting.conversations import ConversationIds
 from restante.reporting.event_detail import EventDetail, EventSummary, summarize_event
@@ -63,11 +63,14 @@ def list_questions(session: Session, admin: AdminCaller, event: EventDetail) -> 
             .where(table.c.event_id.in_(sent_ids), Client.answered_by_people)
         )
     ]
-    return [_load(session, event_id, now) for event_id in sorted(asked_ids)[-MAX_QUESTIONS:]]
+    questions = rows.load_events(session, sorted(asked_ids)[-MAX_QUESTIONS:])
+    answers = load_answers(session, list(questions))
+    return [_build_question(found, answers.get(id_), now) for id_, found in questions.items()]
 
 
-def _load(session: Session, event_id: bytes, now: datetime) -> AskedQuestion:
-    found, answer = rows.get_event(session, event_id), find_answer(session, event_id)
+def _build_question(
+    found: rows.LocatedEvent, answer: Answer | None, now: datetime
+) -> AskedQuestion:
     summary, row = summarize_event(found, now), found.row
     if answer is None or row.result is None:
         text = row.payload and parse_question(row.payload, orjson.loads(row.envelope)).summary

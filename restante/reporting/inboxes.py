@@ -30,10 +30,11 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session, contains_eager
 
 from restante.accounts.admin import AdminCaller
-from restante.accounts.clients import read_client
+from restante.accounts.clients import load_agents, read_client
 from restante.accounts.grants import has_grant, load_grants_by_principal
 from restante.accounts.projects import load_projects
 from restante.context import context
+from restante.ids import Prefix, parse_id
 from restante.inbox.indexes import select_in_states
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
@@ -51,12 +52,15 @@ from restante.models.inbox import (
     ScheduledEvent,
 )
 from restante.models.notifications import Node, OpenStream
+from restante.models.types import as_stored
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.reporting.stats.depths import select_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
+from restante.storage.loading import select_count
+from restante.storage.statements import RepeatedSelect
 
 INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
@@ -117,13 +121,29 @@ def read_inbox(session: Session, admin: AdminCaller, public_id: str) -> InboxOve
     """Return the overview of one agent's inbox, or raise NotFound."""
     admin.require(Permission.EVENTS_READ)
     agent = read_client(session, admin, PrincipalKind.AGENT, public_id)
-    return load_inbox_overview(session, agent, database_now(session))
+    return load_overviews(session, [agent], database_now(session))[0]
 
 
-def load_inbox_overview(session: Session, agent: Client, now: datetime) -> InboxOverview:
-    """Count the unfinished events in an agent's inbox."""
-    values = {"recipient": agent.id, "alive": now - NODE_TIMEOUT, "limit": INBOX_COUNT_CAP + 1}
-    row = session.execute(_OVERVIEW, values).one()
+def read_inboxes(
+    session: Session, admin: AdminCaller, public_ids: Sequence[str]
+) -> dict[str, InboxOverview]:
+    """Return the overviews of several inboxes by the agent's public id, or raise NotFound."""
+    admin.require(Permission.EVENTS_READ)
+    admin.require(Permission.AGENTS_READ)
+    agents = load_agents(session, admin.tenant_id, [parse_id(Prefix.AGENT, i) for i in public_ids])
+    return {i.agent.public_id: i for i in load_overviews(session, agents, database_now(session))}
+
+
+def load_overviews(
+    session: Session, agents: Sequence[Client], now: datetime
+) -> list[InboxOverview]:
+    """Count the unfinished events in each agent's inbox."""
+    values = {"alive": now - NODE_TIMEOUT, "limit": INBOX_COUNT_CAP + 1}
+    found = _OVERVIEW.rows_for_each(session, [values | {"recipient": a.id} for a in agents])
+    return [_build_overview(session, a, row, now) for a, (row,) in zip(agents, found, strict=True)]
+
+
+def _build_overview(session: Session, agent: Client, row: Any, now: datetime) -> InboxOverview:
     counts = {status: getattr(row, status) for status in _COUNTED_STATUSES}
     oldest_at = row.oldest_at
     if row.pending > INBOX_COUNT_CAP:  # The oldest event may not have been counted.
@@ -159,7 +179,7 @@ def _select_streams(agent_id: Any, alive_since: Any) -> Select[Any, Any, Any]:
 
 
 def _count(rows: Select[*tuple[Any, ...]]) -> ColumnElement[int]:
-    return select(func.count()).select_from(rows.limit(_LIMIT).subquery()).scalar_subquery()
+    return select_count(rows.limit(_LIMIT)).scalar_subquery()
 
 
 _COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
@@ -169,7 +189,7 @@ _IS_INBOX = Inbox.recipient_id == _RECIPIENT
 _SCHEDULED = select(ScheduledEvent.due_at).filter_by(recipient_id=_RECIPIENT)
 _PENDING = select_in_states(*PENDING_STATES).where(_IS_INBOX)
 _FIRST_PENDING = select(func.min(_PENDING.limit(_LIMIT).subquery().c.sequence_number))
-_OVERVIEW = (
+_OVERVIEW = RepeatedSelect(
     select(
         Inbox.tenant_id,
         InboxOutage.started_at,
@@ -184,7 +204,7 @@ _OVERVIEW = (
         .filter_by(recipient_id=_RECIPIENT, sequence_number=_FIRST_PENDING.scalar_subquery())
         .label("oldest_at"),
         has_active_callback(_RECIPIENT).label("has_callback"),
-        select(Callback.status)
+        select(as_stored(Callback.status))
         .where(
             Callback.agent_id == _RECIPIENT,
             Callback.status.not_in(("rejected", "removed")),
@@ -324,9 +344,11 @@ def list_inboxes(
         query = query.order_by(
             column.is_(None), column.desc() if descending else column, agent.name
         )
-    rows = session.execute(query.offset(offset).limit(limit + 1)).all()
-    page = pagination.paginate(session, list_key, rows, limit, lambda _: offset + limit)
-    return page.map(lambda row: load_inbox_overview(session, row[0], now))
+    rows = session.scalars(query.offset(offset).limit(limit + 1)).all()
+    agents, next_token = pagination.paginate(
+        session, list_key, rows, limit, lambda _: offset + limit
+    )
+    return pagination.Page(load_overviews(session, agents, now), next_token)
 
 
 def load_granted_projects(

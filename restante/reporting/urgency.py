@@ -23,7 +23,7 @@ from restante.models.types import not_null
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, SCAN_LIMIT, find_near_expiry
+from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, SCAN_LIMIT, load_near_expiries
 from restante.reporting.inboxes import InboxOverview
 from restante.storage.clock import database_now
 
@@ -46,7 +46,7 @@ class Urgency:
         """Return whether an event has waited a day or is about to expire."""
         if self._now - (inbox.oldest_pending_at or self._now) >= MAX_WAIT:
             return True
-        return find_near_expiry(self._session, inbox.agent.id, self._now) is not None
+        return bool(load_near_expiries(self._session, [inbox.agent.id], self._now))
 
     def is_access_due(self, inbox: InboxOverview) -> bool:
         """Return whether an agent is disabled, or has had the time to be set up."""

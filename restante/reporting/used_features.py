@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-from sqlalchemy import exists, select
+from sqlalchemy import bindparam, exists, select
 from sqlalchemy.orm import Session
 
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.coordination import Assignment, MemoryEntry, Room
 
+_TENANT = bindparam("tenant", type_=Client.tenant_id.type)
+_USED = select(
+    exists().where(Assignment.tenant_id == _TENANT).label("assignments"),
+    exists().where(Room.tenant_id == _TENANT).label("rooms"),
+    exists()
+    .where(Client.tenant_id == _TENANT, Client.kind == PrincipalKind.SERVICE)
+    .label("services"),
+)
+
 
 def list_unused_features(session: Session, tenant_id: bytes) -> set[str]:
     """Return those of `assignments`, `rooms` and `services` of which the tenant has none."""
-    checks = {
-        "assignments": exists().where(Assignment.tenant_id == tenant_id),
-        "rooms": exists().where(Room.tenant_id == tenant_id),
-        "services": exists().where(
-            Client.tenant_id == tenant_id, Client.kind == PrincipalKind.SERVICE.value
-        ),
-    }
-    row = session.execute(select(*checks.values())).one()
-    return {name for name, is_used in zip(checks, row, strict=True) if not is_used}
+    row = session.execute(_USED, {"tenant": tenant_id}).mappings().one()
+    return {name for name, is_used in row.items() if not is_used}
 
 
 def has_memory(session: Session, agent_id: bytes) -> bool:

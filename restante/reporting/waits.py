@@ -32,6 +32,7 @@ from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
+from restante.storage.statements import RepeatedSelect
 
 
 class WaitReason(StrEnum):
@@ -140,13 +141,18 @@ def list_waits(
     """
     waits: dict[bytes, list[Wait]] = {item.agent.id: [] for item in inboxes}
     busy = [i for i in inboxes if i.counts[Status.PENDING] or i.counts[Status.SCHEDULED]]
-    for item, facts in zip(
-        busy, _load_facts(session, tenant_id, [i.agent for i in busy]), strict=True
+    values = [{"recipient": item.agent.id} for item in busy]
+    for item, facts, pending, scheduled in zip(
+        busy,
+        _load_facts(session, tenant_id, [item.agent for item in busy]),
+        _PENDING_GROUPS.rows_for_each(session, values),
+        _NEXT_SCHEDULED.rows_for_each(session, values),
+        strict=True,
     ):
-        values, by_reason = {"recipient": item.agent.id}, dict[WaitReason, Wait]()
-        groups = [(row, row.events) for row in session.execute(_PENDING_GROUPS, values)]
+        by_reason = dict[WaitReason, Wait]()
+        groups = [(row, row.events) for row in sorted(pending, key=lambda r: r.sequence_number)]
         if count := item.counts[Status.SCHEDULED]:
-            groups += [(row, count) for row in session.execute(_NEXT_SCHEDULED, values)]
+            groups += [(row, count) for row in scheduled]
         for row, count in groups:
             if reason := decide_reason(row, facts):
                 by_reason.setdefault(reason, Wait(reason, facts, row, 0)).count += count
@@ -212,14 +218,13 @@ _GROUPS = (
     .subquery()
 )
 # The oldest event stands for all others with the same project, state and kind of delay.
-_PENDING_GROUPS = (
+_PENDING_GROUPS = RepeatedSelect(
     rows.select_by_pk(InboxEvent.__table__, _GROUPS.c.events)
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .join_from(_GROUPS, InboxEvent, _EVENT.sequence_number == _GROUPS.c.number)
     .where(_EVENT.recipient_id == bindparam("recipient"))
-    .order_by(_GROUPS.c.number)
 )
-_NEXT_SCHEDULED = (
+_NEXT_SCHEDULED = RepeatedSelect(
     without_columns(select(ScheduledEvent.__table__), CONTENT_COLUMNS)
     .filter_by(recipient_id=bindparam("recipient"))
     .where(ScheduledEvent.due_at.is_not(None))

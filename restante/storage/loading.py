@@ -40,10 +40,14 @@ def load_detached(session: Session, query: Select[T], parameters: Any = None) ->
     return found
 
 
+def select_count(query: SelectBase) -> Select[int]:
+    """Build the statement of `count_rows`. Frequent counts build it once, at module level."""
+    return select(func.count()).select_from(query.subquery())
+
+
 def count_rows(session: Session, query: SelectBase) -> int:
     """Count the rows of a query. Give the query a limit to bound the cost."""
-    count = select(func.count()).select_from(query.subquery())
-    return session.execute(count).scalar_one()
+    return session.execute(select_count(query)).scalar_one()
 
 
 def get_or_raise(session: Session, query: Select[T]) -> T:

@@ -22,7 +22,7 @@ from restante.inbox.publishing.publish import publish_requests
 from restante.inbox.summary import MIN_TIMER_POLL_MS
 from restante.lifecycle import State
 from restante.operations.restore import restore_inboxes
-from restante.reporting.alerts import find_near_expiry
+from restante.reporting.alerts import load_near_expiries
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.group_commit import GroupCommitter, Postponed
@@ -155,7 +155,7 @@ def test_key_moves_on_after_the_clock_steps_back(inbox: AgentInbox) -> None:
 def test_completed_head_raises_no_alarm(inbox: AgentInbox) -> None:
     inbox.publish(ordering_key="k", expires_in_seconds=600)
     ack_while_key_is_locked(inbox, inbox.take_one())
-    assert inbox.run(lambda s: find_near_expiry(s, inbox.id, database_now(s))) is None
+    assert inbox.run(lambda s: load_near_expiries(s, [inbox.id], database_now(s))) == {}
     assert inbox.run(timers.oldest_due) is None
     assert not inbox.run(lambda session: find_wrong_entries(session.connection()))
 

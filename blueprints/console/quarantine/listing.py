@@ -24,9 +24,9 @@ from restante.permissions.roles import Permission
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.event_detail import load_provider_message, read_content
+from restante.reporting.event_detail import load_provider_messages, read_content
 from restante.reporting.event_labels import load_labels
-from restante.reporting.inboxes import read_inbox
+from restante.reporting.inboxes import read_inboxes
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.search_terms import list_recent_terms
 
@@ -86,10 +86,10 @@ def list_causes(session: Session, filters: FailureFilter) -> list[causes.Failure
     """Return the causes to show. That of a failed harness has the provider's message."""
     admin = current_user.admin
     groups = causes.list_groups(session, admin, filters)
+    harness_ids = [cause.sample_id for cause in groups if cause.code == "harness_error"]
+    messages = load_provider_messages(session, admin, harness_ids)
     return [
-        replace(c, message=load_provider_message(session, admin, c.sample_id) or c.message)
-        if c.code == "harness_error"
-        else c
+        replace(c, message=messages.get(c.sample_id, c.message))
         for c in causes.mark_variants(session, admin, filters, groups)
     ]
 
@@ -100,13 +100,12 @@ def _describe_cause(
     """Return the template variables for the top of a cause's page."""
     admin = current_user.admin
     breakdown = causes.load_breakdown(session, admin, filters)
+    counts = dict(breakdown.inboxes[:MAX_SHARES])
+    inboxes = read_inboxes(session, admin, list(counts))
     return {
         "breakdown": breakdown,
         "max_shares": MAX_SHARES,
-        "affected_inboxes": [
-            (read_inbox(session, admin, agent_id), count)
-            for agent_id, count in breakdown.inboxes[:MAX_SHARES]
-        ],
+        "affected_inboxes": [(inboxes[agent_id], count) for agent_id, count in counts.items()],
         "sample_id": encode_id(Prefix.EVENT, cause.sample_id),
         "sample": read_content(session, admin, cause.sample_id)
         if request.method == "POST"

@@ -33,7 +33,7 @@ from restante.ids import Prefix, decode_id
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
-from restante.reporting.inboxes import read_inbox
+from restante.reporting.inboxes import read_inboxes
 from restante.storage.clock import database_now
 from restante_server.extensions import htmx
 
@@ -180,7 +180,7 @@ def _describe_dry_run(
         "names": load_names(session, [*ids, *(progress.job.actor_id for progress in running)]),
         "running": running,
         "max_inboxes": MAX_INBOXES_SHOWN,
-        "inboxes": {agent_id: read_inbox(session, admin, agent_id) for agent_id in set(ids)},
+        "inboxes": read_inboxes(session, admin, list(set(ids))),
     }
 
 

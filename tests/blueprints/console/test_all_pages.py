@@ -20,9 +20,12 @@ from tests.blueprints.console.support.html_checks import (
     check_style_size,
     transfer_size,
 )
+from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.console.test_headers import parse_csp
+from tests.blueprints.support.administration import change
 from tests.blueprints.support.resources import create_resources
-from tests.blueprints.support.world import World
+from tests.blueprints.support.route_requests import ALL_VERBS
+from tests.blueprints.support.world import World, verbs
 from tests.browser.pages import pages_of
 from tests.support.sample_history import write_sample_history
 
@@ -120,7 +123,7 @@ def test_every_platform_page_passes_the_page_checks(world: World) -> None:
 def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> None:
     def count_statements() -> dict[str, int]:
         counts = {}
-        for path in pages_of(world.app, Role.TENANT_ADMIN, values):
+        for path in [*pages_of(world.app, Role.TENANT_ADMIN, values), *thread_paths]:
             browser.get(path)  # This fills the caches.
             steps.clear()
             browser.get(path)
@@ -130,7 +133,21 @@ def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> 
 
     def add_rows(*names: str) -> None:
         for name in names:
-            create_resources(world, "acme", name)
+            admin = create_resources(world, "acme", name).admin_service
+            people = world.agent("acme", f"{name}-people", verbs("main"))
+            assert change(admin, people, answered_by=["ops@example.com"]).status_code == 200
+            for _ in range(2):
+                question_id = ask(asker, people, causation_id=task_id, correlation_id=task_id)
+            assert reply(browser, question_id).status_code == 303
+            failing = world.agent("acme", f"{name}-failing", verbs("main", *ALL_VERBS))
+            for _ in range(3):
+                asker.publish(failing, type=name, correlation_id=task_id)
+            for claimed in failing.claim(limit=2):
+                body = {"claim_generation": 1, "reason": name}
+                assert (
+                    failing.post(f"A/inbox/{claimed['event_id']}/reject", body).status_code == 200
+                )
+            assert change(admin, failing, max_pending=1).status_code == 200
             make_member(world, email=f"{name}@example.com")
 
     def note_statement(*_args: object) -> None:
@@ -138,6 +155,11 @@ def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> 
 
     values, steps = seed_url_values(world), list[str]()
     browser = signed_in(world, role=Role.TENANT_ADMIN)
+    asker = world.agent("acme", "asker", verbs("main"))
+    task_id = asker.publish(asker)[0]["event_id"]
+    asker.claim(lease_seconds=43_200)
+    thread_paths = [f"/events/{task_id}", f"/conversations?correlation_id={task_id}"]
+    assert [browser.get(path).status_code for path in thread_paths] == [200, 200]
     add_rows("second")
     event.listen(engine := world.state.database.engine, "before_cursor_execute", note_statement)
     with (
