@@ -77,7 +77,6 @@ def freeze_statistics(engine: Engine, tables: list[str]) -> Iterator[None]:
     inserts, and the plans differ from run to run.
     """
     with engine.begin() as connection:
-        connection.execute(text("SET foreign_key_checks = 0"))  # For TRUNCATE of a parent table.
         for table in tables:
             connection.execute(text(f"ALTER TABLE {table} STATS_AUTO_RECALC=0"))
             # This also drops an update that is already queued.
@@ -85,7 +84,6 @@ def freeze_statistics(engine: Engine, tables: list[str]) -> Iterator[None]:
             connection.execute(text(f"TRUNCATE TABLE {table}"))
             connection.execute(text("SET foreign_key_checks = 1"))
             connection.execute(text(f"ANALYZE TABLE {table}")).all()
-        connection.execute(text("SET foreign_key_checks = 1"))
     try:
         yield
     finally:

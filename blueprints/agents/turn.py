@@ -316,7 +316,7 @@ def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse
             raise
 
     def apply_once(session: Session) -> dict[str, Any]:
-        latest = partial(publishing.get_last_available_at, session, publications)
+        latest = partial(publishing.find_last_available_at, session, publications)
         return run_once(session, call, partial(create, session), last_available_at=latest)
 
     return ApiResponse(run_as_caller(call, apply_once, delivery=True))

@@ -30,6 +30,9 @@ CHECKSUMS = {
     "0011": {"sqlite": "6a1e2523a8182048", "mysql": "b4311f210940c448"},
     "0012": {"sqlite": "eebedf378af1f26b", "mysql": "175455ccebe9f061"},
     "0013": {"sqlite": "528941746b18c42d", "mysql": "528941746b18c42d"},
+    "0014": {"sqlite": "96665433828bbf5d", "mysql": "00fd001b6ff9163d"},
+    "0015": {"sqlite": "e735c795b5d182dd", "mysql": "b892aee4a6151eec"},
+    "0016": {"sqlite": "647a436b92da8a2d", "mysql": "535d4a9c08f3398e"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -18,6 +18,7 @@ from restante.models.sources import Outcome, Source, SourceCount
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import list_refusing_sources
 from restante.storage.clock import database_now
+from testkit.factories import make_tenant
 from testkit.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase
 
@@ -28,9 +29,9 @@ OWN = 5
 TABLES = (Project.__table__, Source.__table__, SourceCount.__table__, Schedule.__table__)
 
 
-def build_rows(tenant_id: bytes, now: datetime) -> list[list[dict[str, Any]]]:
+def build_rows(tenant_id: bytes, other_id: bytes, now: datetime) -> list[list[dict[str, Any]]]:
     """Return the rows of each table in TABLES."""
-    other_id, ids = new_id(), list(enumerate(new_ids(ROWS)))
+    ids = list(enumerate(new_ids(ROWS)))
     shared = {"tenant_id": tenant_id, "project_id": new_id(), "created_at": now}
     sources = [
         shared
@@ -56,7 +57,8 @@ def build_rows(tenant_id: bytes, now: datetime) -> list[list[dict[str, Any]]]:
 
 
 def test_alerts_read_few_rows(database: TestDatabase) -> None:
-    who, names = AdminCaller(new_id(), IN_PROCESS, role=Role.OPERATOR), [t.name for t in TABLES]
+    own_id, other_id = make_tenant(database).id, make_tenant(database).id
+    who, names = AdminCaller(own_id, IN_PROCESS, role=Role.OPERATOR), [t.name for t in TABLES]
 
     def check() -> None:
         for load in (list_refusing_sources, list_self_paused):
@@ -64,7 +66,7 @@ def test_alerts_read_few_rows(database: TestDatabase) -> None:
             assert cost_of(database, lambda s, load=load: load(s, who, limit=20)).rows <= 40 * OWN
 
     with freeze_statistics(database.engine, names):
-        contents = build_rows(who.tenant_id, database.run(database_now))
+        contents = build_rows(own_id, other_id, database.run(database_now))
         with database.engine.begin() as connection:
             for table, rows in zip(TABLES, contents, strict=True):
                 connection.execute(insert(table), rows)

@@ -44,11 +44,15 @@ def test_console_request_commits_on_db_session(world: World, commits: list[bool]
 
 def test_admin_request_commits_on_db_session(world: World, commits: list[bool]) -> None:
     service = world.service("acme", "admin", ["tenant:agents:read"])
+    service.get("admin/agents")  # The first request also loads the keys and the caller.
+    commits.clear()
     assert service.call("GET", "/api/v1/admin/agents").status_code == 200
     assert commits == [True]
 
 
-def test_agent_request_does_not_use_db_session(alice: Caller, commits: list[bool]) -> None:
+def test_claim_does_not_use_db_session(alice: Caller, commits: list[bool]) -> None:
+    alice.claim()  # The first request also loads the keys and the caller.
+    commits.clear()
     assert alice.claim() == []
     assert commits == []
 

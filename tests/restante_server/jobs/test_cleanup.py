@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from sqlalchemy import Table, func, insert, select
 
-from restante.accounts.members import create_member
 from restante.ids import new_id
+from restante.members.accounts import create_member
 from restante.models import metadata
 from restante.models.auth import Credential, Login
 from restante.permissions.roles import Role
