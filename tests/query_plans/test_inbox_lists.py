@@ -61,7 +61,9 @@ def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
 @pytest.fixture
 def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> AdminCaller:
     """Return an administrator of a tenant with thousands of agents."""
-    tenant_id = database.run(lambda session: create_tenant(session, new_id().hex())).id
+    tenant_id = database.run(
+        lambda session: create_tenant(session, new_id().hex(), require_signatures=True)
+    ).id
     now = database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
     agents = [
