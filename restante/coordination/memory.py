@@ -33,7 +33,7 @@ from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import insert_many, select_count
-from restante.storage.statements import RepeatedSelect
+from restante.storage.repeated_select import RepeatedSelect
 from restante.storage.transaction import retry_on_duplicate
 
 

@@ -24,7 +24,7 @@ from restante.models.types import AnySelect
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import EVENT_SENDER, EVENT_TYPE, FailureFilter
-from restante.storage.statements import RepeatedSelect
+from restante.storage.repeated_select import RepeatedSelect
 
 MAX_GROUPS = 100
 VARIANT_SCAN_LIMIT = 20

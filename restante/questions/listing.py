@@ -30,7 +30,7 @@ from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import select_count
-from restante.storage.statements import RepeatedSelect
+from restante.storage.repeated_select import RepeatedSelect
 
 COUNT_CAP = 99
 """Open questions are counted up to this number."""

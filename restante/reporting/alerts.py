@@ -50,7 +50,7 @@ from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
-from restante.storage.statements import RepeatedSelect, Values
+from restante.storage.repeated_select import RepeatedSelect, Values
 
 MAX_NEARLY_FULL = 20
 

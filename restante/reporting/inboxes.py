@@ -52,7 +52,6 @@ from restante.models.inbox import (
     ScheduledEvent,
 )
 from restante.models.notifications import Node, OpenStream
-from restante.models.types import as_stored
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
@@ -60,7 +59,7 @@ from restante.reporting.stats.depths import select_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.loading import select_count
-from restante.storage.statements import RepeatedSelect
+from restante.storage.repeated_select import RepeatedSelect
 
 INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
@@ -204,7 +203,7 @@ _OVERVIEW = RepeatedSelect(
         .filter_by(recipient_id=_RECIPIENT, sequence_number=_FIRST_PENDING.scalar_subquery())
         .label("oldest_at"),
         has_active_callback(_RECIPIENT).label("has_callback"),
-        select(as_stored(Callback.status))
+        select(Callback.status)
         .where(
             Callback.agent_id == _RECIPIENT,
             Callback.status.not_in(("rejected", "removed")),

@@ -32,7 +32,7 @@ from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
-from restante.storage.statements import RepeatedSelect
+from restante.storage.repeated_select import RepeatedSelect
 
 
 class WaitReason(StrEnum):

@@ -37,18 +37,6 @@ class SqliteStatement:
     def run(self, connection: Connection, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         """Execute the statement with values for its named parameters, and return its rows."""
         arguments: list[Any] = []
-        return self._fetch(connection, self._bind(values, arguments), arguments)
-
-    def run_union(
-        self, connection: Connection, value_sets: Sequence[Mapping[str, Any]]
-    ) -> Sequence[Sequence[Any]]:
-        """Return the rows of a SELECT for all sets of values, in one statement."""
-        arguments: list[Any] = []
-        parts = [f"SELECT * FROM ({self._bind(v, arguments)})" for v in value_sets]  # noqa: S608 - not user input
-        return self._fetch(connection, " UNION ALL ".join(parts), arguments)
-
-    def _bind(self, values: Mapping[str, Any], arguments: list[Any]) -> str:
-        """Return the SQL for these values, and append them to `arguments`."""
         lists = []
         for name, bind in self._parameters:
             value = values[name] if bind.required else bind.value
@@ -57,10 +45,7 @@ class SqliteStatement:
                 lists.append(",".join("?" * len(value)))
             else:
                 arguments.append(value)
-        return self._template % tuple(lists)
-
-    def _fetch(self, connection: Connection, sql: str, arguments: list[Any]) -> list[list[Any]]:
-        rows = list(map(list, execute(connection, sql, [arguments])))
+        rows = list(map(list, execute(connection, self._template % tuple(lists), [arguments])))
         for index, convert in self._converters:
             for row in rows:
                 row[index] = convert(row[index])

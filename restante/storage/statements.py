@@ -7,12 +7,11 @@ See docs/explanation/decisions.md#precompile-frequent-statements.
 
 from __future__ import annotations
 
-from collections import namedtuple
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, overload
 
-from sqlalchemy import CompoundSelect, Connection, Integer, TypeDecorator, UpdateBase, bindparam
+from sqlalchemy import CompoundSelect, Connection, TypeDecorator, UpdateBase
 from sqlalchemy.orm import Session
 
 from restante.models import Model
@@ -25,8 +24,6 @@ from restante.storage.transaction import retry_on_duplicate
 
 MAX_DELETE_KEYS = 500
 """The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
-MAX_UNION_PARTS = 200
-"""The number of SELECTs at which a UNION is split. SQLite allows 500."""
 
 Values = Mapping[str, Any]
 
@@ -161,32 +158,6 @@ class CompiledStatement(Generic[RowT_co]):
     @cached_property
     def _sqlite(self) -> sqlite_statements.SqliteStatement:
         return sqlite_statements.SqliteStatement(self._core)
-
-
-class RepeatedSelect(CompiledStatement[Any]):
-    """A SELECT for one item of a list, which runs for all items in a single UNION ALL.
-
-    Unlike with IN, each item keeps its own LIMIT and index range. MariaDB and SQLite have no LATERAL.
-    """
-
-    def __init__(self, core: AnySelect) -> None:
-        core = core.add_columns(bindparam("part", type_=Integer()).label("part"))
-        super().__init__(core, namedtuple("Row", core.selected_columns.keys()))  # noqa: PYI024 - the query names the fields
-
-    def rows_for_each(self, session: Session, value_sets: Sequence[Values]) -> list[Any]:
-        """Return a list of rows for each set of values. The rows of a list are in no particular order."""
-        connection, found = get_connection(session), [list[Any]() for _ in value_sets]
-        numbered = [{**values, "part": part} for part, values in enumerate(value_sets)]
-        for start in range(0, len(numbered), MAX_UNION_PARTS):
-            parts = numbered[start : start + MAX_UNION_PARTS]
-            if connection.dialect.name == "sqlite":
-                rows = self._sqlite.run_union(connection, parts)
-            else:
-                sql = " UNION ALL ".join(f"({self._render(connection, v)})" for v in parts)
-                rows = _execute(session, connection, [sql])[0].rows
-            for row in rows:
-                found[row[-1]].append(self._make_row(row))
-        return found
 
 
 class BulkInsert:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import bindparam, literal, select, union_all
 
-from restante.storage.statements import MAX_UNION_PARTS, RepeatedSelect
+from restante.storage.repeated_select import MAX_UNION_PARTS, RepeatedSelect
 from testkit.plans import statements_of
 from tests.support.databases import TestDatabase
 
