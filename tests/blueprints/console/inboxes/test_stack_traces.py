@@ -54,7 +54,9 @@ def test_trace_is_stored_once_and_shown_only_by_an_audited_read(
 
 
 def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
-    reads = re.compile(r'(?<!telemetry)(?<!sdk)\.trace\b|"trace"|select\(\s*event_failure[,)]')
+    reads = re.compile(
+        r'(?<!telemetry)(?<!sdk)\.trace\b|"trace"|trace: Mapped|select\(\s*EventFailure(\.__table__)?[,)]'
+    )
     folders = ("restante", "restante_server", "blueprints")
     paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
     assert {
