@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from enum import StrEnum
-from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from sqlalchemy import (
@@ -96,8 +95,12 @@ def enum_text(enum: type[StrEnum], length: int) -> TypeEngine[StrEnum]:
 
 def json_list(*, if_null: tuple[()] | None = None) -> TypeEngine[tuple[Any, ...]]:
     """Return the type of a JSON array. It is a tuple, because SQLAlchemy misses changes in place."""
-    dump = partial(json.dumps, ensure_ascii=False)  # Escapes could overflow the column.
-    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), dump, if_null)
+    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), _dump_json, if_null)
+
+
+def _dump_json(value: object) -> str:
+    """Escape only lone surrogates, which are not valid text. Other escapes could overflow a column."""
+    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace").decode()
 
 
 def as_stored(column: ColumnElement[Any] | QueryableAttribute[Any]) -> ColumnElement[Any]:

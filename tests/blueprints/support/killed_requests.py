@@ -13,6 +13,7 @@ from typing import Any
 from sqlalchemy import Engine, delete, insert, text
 
 from restante.models import metadata
+from restante.models.types import without_conversion
 from restante.storage.transaction import Database
 from testkit.waiting import wait_until
 from tests.restante.snapshot import Rows, changed_rows
@@ -109,6 +110,6 @@ def restore_snapshot(database: Database, rows: Rows, now: Rows) -> None:
         for name, key in changed & rows.keys():
             table = metadata.tables[name]
             row = dict(zip(table.c.keys(), rows[name, key], strict=True))
-            session.execute(insert(table), row)
+            session.execute(insert(without_conversion(table)), row)
 
     database.run(work)
