@@ -9,6 +9,7 @@ from flask import Flask
 from pydantic import SecretStr
 
 from app import create_app
+from restante.models.members import Member
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
 from tests.support.warm import create_app_with_shared_routes
@@ -36,6 +37,12 @@ def test_applications_have_their_own_state_and_views(settings: Settings) -> None
     second = create_app_with_shared_routes(settings)
     assert second.extensions["restante"] is not first.extensions["restante"]
     assert "console.inboxes.show" in second.view_functions
+
+
+def test_template_fails_on_a_missing_model_attribute(settings: Settings) -> None:
+    template = create_app_with_shared_routes(settings).jinja_env.from_string("{{ member.age }}")
+    with pytest.raises(AssertionError, match=r"Member\.age, which is missing"):
+        template.render(member=Member())
 
 
 def test_adding_to_the_shared_routes_fails(settings: Settings) -> None:

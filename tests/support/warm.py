@@ -20,20 +20,20 @@ from werkzeug.routing.rules import Rule
 
 from app import create_app
 from restante.egress.connection import create_tls_context
+from restante.models import Model
 from restante.storage.engine import configure_engine
 from restante_server.config import Settings
 from tests.support.databases import tune_engine
 
 
 class _StrictAttributes(Undefined):
-    """Fail a template that reads a missing attribute of a dataclass, instead of rendering nothing."""
+    """Fail a template that reads a missing attribute of a model or a dataclass."""
 
     def __init__(
         self, *args: Any, obj: Any = missing, name: str | None = None, **kwargs: Any
     ) -> None:
-        assert not is_dataclass(obj), (
-            f"A template reads {type(obj).__name__}.{name}, which is missing."
-        )
+        is_strict = is_dataclass(obj) or isinstance(obj, Model)
+        assert not is_strict, f"A template reads {type(obj).__name__}.{name}, which is missing."
         super().__init__(*args, obj=obj, name=name, **kwargs)  # type: ignore[misc]  # `args` is at most the hint
 
 

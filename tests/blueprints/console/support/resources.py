@@ -52,4 +52,4 @@ def seed_resources(
 def latest_entry_id(world: World, tenant: str) -> str:
     """Return the ID of the tenant's newest audit entry."""
     page = world.state.database.run(lambda s: list_entries(s, world.tenants[tenant], limit=1))
-    return page.items[0].entry_id
+    return page.items[0].public_id
