@@ -269,7 +269,12 @@ def update_schedule(
 ) -> ApiResponse[Schedule]:
     """Change, pause or resume a schedule."""
     target = (session, call.principal, call.audit, decode_id(Prefix.SCHEDULE, schedule_id))
-    changes = body.model_dump(exclude={"event", "paused"}, exclude_none=True)
+    changes = {
+        name: value
+        for name, value in body.model_dump(exclude={"event", "paused"}, exclude_unset=True).items()
+        # A null clears an optional field. For a required field, it counts as omitted.
+        if value is not None or name not in ("cron", "timezone")
+    }
     if changes or body.event:
         with _build_event(session, call, body.event) if body.event else nullcontext() as event:
             changed = manage.update_schedule(*target, publication=event, **changes)
