@@ -73,7 +73,7 @@ _EVENT_VALUES = {
     "type": ("Event types", "console.events.index"),
     "correlation_id": ("Conversations", "console.conversations.show"),
     "ordering_key": ("Ordering keys", "console.events.index"),
-    "sender": ("Events by sender", "console.events.index"),
+    "sender": ("Events by producer", "console.events.index"),
 }
 
 
@@ -96,7 +96,7 @@ def index(session: Session) -> ResponseReturnValue:
     token = request.args.get("page")
     groups, scanned_to = _search_groups(session, query, MAX_RESULTS + 1, token)
     texts = {result.text for results in groups.values() for result in results}
-    if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
+    if texts == {query} and groups.keys() - {"Events by producer"} == {"Agents"}:
         return redirect(groups["Agents"][0].url, 303)
     if list(groups) == ["Events"] and len(texts) == 1:
         return redirect(groups["Events"][0].url, 303)

@@ -43,7 +43,7 @@ class AdminCaller:
 
     @classmethod
     def from_member(cls, member: Member, audit: AuditContext, *, sudo: bool) -> AdminCaller:
-        """Build an administrator from a member. Raises PermissionDenied for a platform member."""
+        """Build an administrator from a member. Raises PermissionDenied for a platform admin."""
         if member.tenant_id is None:
             raise roles.PermissionDenied
         return cls(member.tenant_id, audit, role=member.role, sudo=sudo)

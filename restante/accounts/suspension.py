@@ -48,7 +48,7 @@ def set_suspended(
 def change_suspension(
     session: Session, member: Member, id_or_name: str, *, suspended: bool, audit: AuditContext
 ) -> Tenant:
-    """Suspend or resume a tenant for a platform member. Raises PermissionDenied or NotFound."""
+    """Suspend or resume a tenant for a platform admin. Raises PermissionDenied or NotFound."""
     require(member.role, Permission.TENANTS_SUSPEND if suspended else Permission.TENANTS_WRITE)
     return set_suspended(session, id_or_name, suspended=suspended, audit=audit)[0]
 

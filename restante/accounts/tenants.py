@@ -1,6 +1,6 @@
 """Create, list and configure tenants. No data crosses from one tenant to another.
 
-Platform members can see which tenants exist and how large they are, but never their content.
+Platform admins can see which tenants exist and how large they are, but never their content.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ def add_tenant(
     require_signatures: bool,
     audit: AuditContext,
 ) -> Tenant:
-    """Create a tenant on behalf of a platform member. Raises PermissionDenied or ValidationFailed."""
+    """Create a tenant on behalf of a platform admin. Raises PermissionDenied or ValidationFailed."""
     require(member.role, Permission.TENANTS_WRITE)
     return create_tenant(session, name, require_signatures=require_signatures, audit=audit)
 

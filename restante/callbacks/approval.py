@@ -56,7 +56,7 @@ class ChallengeResult:
     Attributes:
         reason: Why the challenge failed, or None if it passed.
         endpoint: The endpoint that responded, if the challenge passed.
-        note: Details of a network failure, for platform members only.
+        note: Details of a network failure, for platform admins only.
         cause: The kind of network failure. It is discarded unless the callback is approved.
         is_down: Whether the status is one that a proxy returns for an endpoint that is down.
     """

@@ -131,7 +131,7 @@ class ForwardProxy:
     resolver: Resolver
 
     def resolve(self, deadline: Deadline) -> Iterator[Address]:
-        """Yield the proxy's addresses. The member configured it, so the policy does not apply.
+        """Yield the proxy's addresses. It is a server setting, so the policy does not apply.
 
         Raises:
             CallFailed: The lookup failed.

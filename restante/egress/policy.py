@@ -47,7 +47,7 @@ class OwnHosts:
     """The hosts and networks of this installation, which it must never call.
 
     If the public URL is on loopback, only its port is blocked, because other programs share that
-    address. The hosts and networks that the member lists are blocked on every port, even on
+    address. The hosts and networks that the settings list are blocked on every port, even on
     loopback.
     """
 
@@ -206,7 +206,7 @@ class Policy:
         )
 
     def is_explicitly_allowed(self, target: Target, purpose: Purpose) -> bool:
-        """Return whether the member allowed this exact host, in the allowlist or as the OIDC issuer.
+        """Return whether the settings allow this exact host, in the allowlist or as the OIDC issuer.
 
         Such a host is exempt from the rules on ports, names and private addresses. It still needs a
         secure scheme, and must not lead to a metadata service or to this installation.
@@ -314,7 +314,7 @@ def _describe_range(address: ip_addresses.Address, blocked_range: ip_addresses.S
 
 
 def _check_default_rules(target: Target, policy: Policy) -> None:
-    """Apply the rules for hosts that the member has not explicitly allowed."""
+    """Apply the rules for hosts that the settings do not explicitly allow."""
     if target.port not in policy.ports:
         ports = ", ".join(map(str, sorted(policy.ports)))
         raise EgressRefused(

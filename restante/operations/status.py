@@ -1,6 +1,6 @@
 """Report the state of an installation: its processes, its maintenance backlog and its database.
 
-The reports are for platform members and contain no tenant data.
+The reports are for platform admins and contain no tenant data.
 """
 
 from __future__ import annotations

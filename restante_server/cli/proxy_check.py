@@ -1,6 +1,6 @@
 """Check the reverse proxy in front of a running server, for `restante doctor --url`.
 
-The URL comes from the member, so these requests skip the SSRF checks that apply to tenants' URLs.
+The URL comes from the server's admin, so these requests skip the SSRF checks for tenants' URLs.
 """
 
 from __future__ import annotations
@@ -203,7 +203,7 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
         "Accept-Encoding": "gzip",
     }
     stream_url = f"{url}/api/v1/agents/{client_id}/subscribe"
-    request = urllib.request.Request(stream_url, headers=headers)  # noqa: S310 - The member supplied the URL.
+    request = urllib.request.Request(stream_url, headers=headers)  # noqa: S310 - The server's admin supplied the URL.
     started_at = time.monotonic()
     try:
         with _open(request, timeout=FIRST_FRAME_SECONDS) as stream:
@@ -224,7 +224,7 @@ def _check_stream(url: str, environ: Mapping[str, str], *, patient: bool) -> Ite
 
 def _check_idle_stream(stream_url: str, headers: Mapping[str, str]) -> Iterator[Finding]:
     """Check that an idle stream stays open until its first heartbeat."""
-    request = urllib.request.Request(stream_url, headers=dict(headers))  # noqa: S310 - The member supplied the URL.
+    request = urllib.request.Request(stream_url, headers=dict(headers))  # noqa: S310 - The server's admin supplied the URL.
     started_at = time.monotonic()
     try:
         with _open(request, timeout=HEARTBEAT_WAIT_SECONDS) as stream:
@@ -256,7 +256,7 @@ def send_request(
     body: bytes | None = None,
 ) -> _ProxyResponse:
     """Send one request without following redirects, and return up to 1 MiB of any response."""
-    request = urllib.request.Request(url, data=body, method=method, headers=dict(headers or {}))  # noqa: S310 - The member supplied the URL.
+    request = urllib.request.Request(url, data=body, method=method, headers=dict(headers or {}))  # noqa: S310 - The server's admin supplied the URL.
     try:
         with _open(request, timeout=TIMEOUT_SECONDS) as response:
             return _ProxyResponse(response.status, response.headers, response.read(1 << 20))

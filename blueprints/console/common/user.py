@@ -22,7 +22,7 @@ from restante_server.config import is_loopback
 from restante_server.extensions import app_state, db, login_manager
 
 PLATFORM_ID = b"\0" * 16
-"""The stand-in tenant id for platform members, who belong to no tenant."""
+"""The stand-in tenant id for platform admins, who belong to no tenant."""
 _PROXY_HEADERS = ("forwarded", "via", "x-forwarded-", "x-real-ip")
 """The beginnings of the names of the headers that proxies add."""
 

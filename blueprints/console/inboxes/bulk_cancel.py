@@ -142,7 +142,7 @@ def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
         return {"filter": forms.join_errors(errors)}
     is_producer = error.members["errors"][0]["pointer"].endswith("producer")
     return {
-        "filter": f"The sender {errors['filter']}" if is_producer else "Enter at least one filter"
+        "filter": f"The producer {errors['filter']}" if is_producer else "Enter at least one filter"
     }
 
 

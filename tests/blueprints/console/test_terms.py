@@ -10,7 +10,7 @@ from jinja2 import Environment
 
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
 OLD_NAMES = re.compile(
-    r"(?i)\b(?:doorbell|reachability|triage job|(?:in|out)bound webhook|"
+    r"(?i)\b(?:doorbell|reachability|sender|triage job|(?:in|out)bound webhook|"
     r"(?:approve|reject|suspend|resume|view|review|new|no) webhook)"
 )
 
