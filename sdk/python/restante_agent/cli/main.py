@@ -41,7 +41,6 @@ COMMANDS = {
     "tail": ("events:tail", "Show the newest events without claiming them."),
     "wake": ("wake:wake", "Wake a harness such as Claude Code when an event arrives."),
     "callback": ("callbacks:callback", "Have the server post this agent's events to a URL."),
-    "webhook-serve": ("webhook_serve:webhook_serve", "Run a webhook receiver for development."),
     "whoami": ("auth:whoami", "Show which credentials the commands use."),
 }
 """The location in this package and the summary of each command."""
@@ -51,7 +50,7 @@ SECTIONS = {
     "Set up this machine": ("service", "connect", "whoami", "logout"),
     "Inspect": ("stats", "agents", "receipt"),
     "Send and share work": ("schedule", "assignment", "room", "memory", "outbox"),
-    "Integrations": ("github-comment", "mcp", "wake", "callback", "webhook-serve"),
+    "Integrations": ("github-comment", "mcp", "wake", "callback"),
     "Handle events manually": ("claim", "ack", "release", "reject", "renew"),
 }
 """The headings of the help, with their commands in order."""
