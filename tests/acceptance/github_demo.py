@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any
 
+from restante_agent._internal.http import Request
 from restante_agent.errors import RestanteError, StaleClaim
-from restante_agent.messages import Request
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 from testkit.waiting import wait_until
 from tests.acceptance.accounts import create_accounts
 from tests.acceptance.github_bodies import Body

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from restante_agent._internal.http import RetryPolicy
 from restante_agent.client import Client
-from restante_agent.messages import RetryPolicy
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 from testkit.processes import Process
 from testkit.serving import ROOT, environment
 from testkit.waiting import WaitTimeout, wait_until

@@ -28,7 +28,7 @@ UNUSED_MODULES = {
     "restante serve": {"alembic", "authlib", "flask", "gevent"},
     # prometheus_client reads its folder on import, so an early import hides the command's metrics.
     "restante maintain": {"prometheus_client"},
-    "restante-agent": {"anyio", "httpx2", "rich", "restante_agent.api_types"},
+    "restante-agent": {"anyio", "httpx2", "rich", "restante_agent.types"},
     "restante-agent publish": {"keyring", "psutil", "rich", "sqlalchemy", "tomlkit", WORKER},
     "restante-agent wake": {"keyring", "rich", "tomlkit", "restante_agent.cli.listen", WORKER},
 }

@@ -23,8 +23,8 @@ from restante.callbacks.secrets import compute_challenge_response
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Client
-from restante_agent.messages import Request
-from restante_agent.protocol.calls.base import Call
+from restante_agent._internal.http import Request
+from restante_agent.resources.base import Call
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.serving import RestanteCommand, Served

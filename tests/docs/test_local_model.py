@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from restante_agent import Event, render_untrusted
-from restante_agent.api_types.inbox import Producer
+from restante_agent.types.inbox import Producer
 from testkit.waiting import wait_until
 from tests.docs.test_outage_guides import GuideAgent
 from tests.sdk.real_server import Server

@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from restante_agent import ConfigurationError, files
-from restante_agent.storage import consumer_name
+from restante_agent import ConfigurationError
+from restante_agent._internal import files
+from restante_agent.worker.journal import consumer_name
 from testkit.processes import is_running
 from testkit.waiting import wait_until
 from tests.portability.simulation import simulate
@@ -29,13 +30,13 @@ pytestmark = pytest.mark.slow
 TEXT = "Grüße 日本 %PATH% $PATH"
 HANDLER = """
 import json, sys
-from restante_agent.handler_context import get_handler_context
+from restante_agent._internal.handler_context import get_handler_context
 with get_handler_context().waiting():
     print(json.load(sys.stdin)["payload"]["text"])
 """
 STOPPED_COMMAND = """
 import os, sys
-from restante_agent.cli.child_process import ChildProcess
+from restante_agent.listener.child_process import ChildProcess
 from testkit.waiting import wait_until
 inner = "import os, time; print(os.getpid(), flush=True); time.sleep(60)"
 outer = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {inner!r}])"

@@ -10,14 +10,14 @@ from threading import Condition, Thread
 from typing import Any
 
 from restante_agent import Agent, Claim, Client, Delivery, Summary
-from restante_agent.api_types.decoding import decode
-from restante_agent.api_types.leases import ClaimedEvent
 from restante_agent.client import BlockingAdapter, run_blocking
-from restante_agent.storage import Journal
+from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types.decoding import decode
 from restante_agent.worker.agent import ThreadRuntime
+from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher, WorkerConfig
 from restante_agent.worker.renewer import LeaseRenewer
-from restante_agent.worker.settler import Settler
+from restante_agent.worker.settlement_queue import Settler
 from restante_agent.worker.state import WorkerState
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET

@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 
 from restante_agent import Client
-from restante_agent.messages import NO_RETRY
-from restante_agent.worker import backoff, leases, prefetch, settler
+from restante_agent._internal.http import NO_RETRY
+from restante_agent.worker import backoff, prefetch
+from restante_agent.worker import lease_table as leases
+from restante_agent.worker import settlement_queue as settler
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem

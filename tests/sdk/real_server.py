@@ -20,8 +20,8 @@ from restante.ids import Prefix, decode_id
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import AsyncClient, Client
-from restante_agent.messages import Request, parse_json_body
-from restante_agent.protocol.calls.base import Call
+from restante_agent._internal.http import Request, parse_json_body
+from restante_agent.resources.base import Call
 from testkit.processes import Process
 from testkit.serving import RestanteCommand, Served
 

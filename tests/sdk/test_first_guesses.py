@@ -30,9 +30,9 @@ from restante_agent import (
     Turn,
     webhook,
 )
-from restante_agent.protocol.calls import Calls
+from restante_agent.resources import Calls
 from restante_agent.webhook_adapters import AsgiReceiver
-from restante_agent.worker.settle import (
+from restante_agent.worker.actions import (
     action_for_error,
     action_for_result,
     find_raised_outcome,

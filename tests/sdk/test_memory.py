@@ -29,9 +29,9 @@ from restante_agent import (
     catch_up,
     catch_up_async,
 )
-from restante_agent.api_types.memory import MemoryEntry
 from restante_agent.errors import CursorGone
-from restante_agent.storage import Journal, Position
+from restante_agent.types.memory import MemoryEntry
+from restante_agent.worker.journal import Journal, Position
 from tests.sdk.real_server import PROJECT, Account, Server
 
 pytestmark = pytest.mark.slow

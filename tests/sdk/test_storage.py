@@ -11,12 +11,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent import ConfigurationError
-from restante_agent.storage import CompletedEvent, Journal, Position, consumer_name, state_root
+from restante_agent.worker.journal import (
+    CompletedEvent,
+    Journal,
+    Position,
+    consumer_name,
+    state_root,
+)
 
 WRITER = """
 import sys
 from pathlib import Path
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 journal = Journal(Path(sys.argv[1]))
 for n in range(50):
     journal.add(f"evt_{sys.argv[2]}_{n}", {"by": sys.argv[2]})

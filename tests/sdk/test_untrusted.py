@@ -12,7 +12,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from restante_agent import Event, render_untrusted
-from restante_agent.api_types.inbox import Producer
+from restante_agent.types.inbox import Producer
 from tests.support.prompt_texts import is_visible
 
 TEXT = st.text() | st.sampled_from(

@@ -12,7 +12,7 @@ from flask import Flask, request
 from restante.callbacks.challenge import new_challenge
 from restante.callbacks.secrets import compute_challenge_response
 from restante_agent import Outage
-from restante_agent.handler_context import get_handler_context
+from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.webhook import Delivery, Receiver
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from tests.sdk.test_webhook import BODY, JWKS, NEW, NOW, SECONDS, fields

@@ -28,7 +28,8 @@ PYTHON_WORKER = """
 import os, signal, sys, time
 from types import SimpleNamespace
 import anyio
-from restante_agent import Agent, AsyncAgent, AsyncClient, Client, clock
+from restante_agent import Agent, AsyncAgent, AsyncClient, Client
+from restante_agent._internal import clock
 
 now = 0.0
 clock.time = SimpleNamespace(monotonic=lambda: now, time=lambda: now, sleep=time.sleep)

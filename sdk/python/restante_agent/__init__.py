@@ -8,6 +8,7 @@ from restante_agent import _safe_path  # noqa: F401 - must run before any librar
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from restante_agent._internal.logs import install_log_filter
 from restante_agent.errors import (
     ApiError,
     AskFailed,
@@ -49,25 +50,18 @@ from restante_agent.errors import (
     ValidationFailed,
     VersionConflict,
 )
-from restante_agent.log_filter import install_log_filter
 from restante_agent.version import __version__
 
 if TYPE_CHECKING:
-    from restante_agent.api_types.assignments import Assignment
-    from restante_agent.api_types.callbacks import Callback, RemovedCallback
-    from restante_agent.api_types.inbox import (
-        AnsweredBy,
-        CommitResult,
-        DeliveryReport,
-        Event,
-        EventDetail,
-        EventStatus,
-        Page,
-        ScheduleOccurrence,
-        State,
-        Stats,
-    )
-    from restante_agent.api_types.leases import (
+    from restante_agent._internal.handler_context import caused_by
+    from restante_agent._internal.http import NO_RETRY, RetryPolicy, SigningKey
+    from restante_agent.auth.store import SavedLogin, find_login
+    from restante_agent.client import AsyncClient, Client
+    from restante_agent.memory import MemoryView, catch_up, catch_up_async
+    from restante_agent.reader import Reader
+    from restante_agent.types.assignments import Assignment
+    from restante_agent.types.callbacks import Callback, RemovedCallback
+    from restante_agent.types.claims import (
         Ack,
         ActiveClaims,
         Answer,
@@ -83,17 +77,29 @@ if TYPE_CHECKING:
         Settlement,
         SettleResult,
     )
-    from restante_agent.api_types.memory import MemoryChanges, MemoryEntry, MemoryWrite
-    from restante_agent.api_types.publishing import (
+    from restante_agent.types.inbox import (
+        AnsweredBy,
+        CommitResult,
+        DeliveryReport,
+        Event,
+        EventDetail,
+        EventStatus,
+        Page,
+        ScheduleOccurrence,
+        State,
+        Stats,
+    )
+    from restante_agent.types.memory import MemoryChanges, MemoryEntry, MemoryWrite
+    from restante_agent.types.publishing import (
         DirectoryEntry,
         Publication,
         PublishedEvent,
         PublishResult,
         Receipt,
     )
-    from restante_agent.api_types.rooms import Post, PostPage, Room
-    from restante_agent.api_types.schedules import CreatedSchedule, DeletedSchedule, Schedule
-    from restante_agent.api_types.stream import (
+    from restante_agent.types.rooms import Post, PostPage, Room
+    from restante_agent.types.schedules import CreatedSchedule, DeletedSchedule, Schedule
+    from restante_agent.types.stream import (
         Frame,
         Heartbeat,
         InboxUpdated,
@@ -102,13 +108,7 @@ if TYPE_CHECKING:
         Revoked,
         UnknownFrame,
     )
-    from restante_agent.api_types.turns import Turn, TurnResult
-    from restante_agent.auth.store import SavedLogin, find_login
-    from restante_agent.client import AsyncClient, Client
-    from restante_agent.handler_context import caused_by
-    from restante_agent.memory import MemoryView, catch_up, catch_up_async
-    from restante_agent.messages import NO_RETRY, RetryPolicy, SigningKey
-    from restante_agent.reader import Reader
+    from restante_agent.types.turns import Turn, TurnResult
     from restante_agent.untrusted import render_untrusted
     from restante_agent.worker.agent import Agent, AsyncAgent
     from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason

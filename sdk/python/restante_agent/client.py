@@ -23,16 +23,10 @@ from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 import anyio
 import httpx2
 
-from restante_agent import clock
-from restante_agent.api_types.stream import Frame
-from restante_agent.auth.login import LoginCredentials
-from restante_agent.auth.signing import SigningKeyFile, SigningState
-from restante_agent.auth.store import SavedLogin, find_login
-from restante_agent.auth.tokens import ClientCredentials
-from restante_agent.checks import call_with_usage
-from restante_agent.errors import ConfigurationError, RestanteError
-from restante_agent.handler_context import get_handler_context
-from restante_agent.messages import (
+from restante_agent._internal import clock
+from restante_agent._internal.checks import call_with_usage
+from restante_agent._internal.handler_context import get_handler_context
+from restante_agent._internal.http import (
     NO_RETRY,
     Authorize,
     Exchange,
@@ -44,10 +38,13 @@ from restante_agent.messages import (
     Signer,
     SigningKey,
 )
-from restante_agent.process_state import Jitter, LoopLocal, ProcessLocal
-from restante_agent.protocol.ask import ask, wait_for_result
-from restante_agent.protocol.calls import Calls
-from restante_agent.protocol.calls.base import Call
+from restante_agent._internal.process_state import Jitter, LoopLocal, ProcessLocal
+from restante_agent._internal.urls import validate_base_url
+from restante_agent.auth.login import LoginCredentials
+from restante_agent.auth.signing import SigningKeyFile, SigningState
+from restante_agent.auth.store import SavedLogin, find_login
+from restante_agent.auth.tokens import ClientCredentials
+from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (
@@ -56,8 +53,11 @@ from restante_agent.protocol.transport import (
     NotificationStream,
     Transport,
 )
-from restante_agent.storage import state_directory
-from restante_agent.urls import validate_base_url
+from restante_agent.resources import Calls
+from restante_agent.resources.ask import ask, wait_for_result
+from restante_agent.resources.base import Call
+from restante_agent.types.stream import Frame
+from restante_agent.worker.journal import state_directory
 
 P = ParamSpec("P")
 T = TypeVar("T")

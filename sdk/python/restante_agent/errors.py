@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
 
 PROXY_LIMIT = "proxy-limit"
 """The slug of a `PayloadTooLarge` that a proxy caused."""

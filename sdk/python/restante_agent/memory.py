@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from restante_agent.api_types.inbox import State
-from restante_agent.api_types.memory import MemoryChanges, MemoryEntry
+from restante_agent._internal.process_state import ProcessLock
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import NotFound, RevisionGone
-from restante_agent.process_state import ProcessLock
+from restante_agent.types.inbox import State
+from restante_agent.types.memory import MemoryChanges, MemoryEntry
 
 PAGE_SIZE = 1_000
 MAX_SYNC_ATTEMPTS = 3

@@ -23,14 +23,14 @@ from urllib.parse import urlsplit
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from restante_agent._internal.checks import check_blocking_function
+from restante_agent._internal.http import Response, parse_json_body
+from restante_agent._internal.process_state import ProcessLock
+from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.signing import content_digest, signature_base
-from restante_agent.checks import check_blocking_function
 from restante_agent.errors import UnexpectedResponse, parse_error
-from restante_agent.messages import Response, parse_json_body
-from restante_agent.process_state import ProcessLock
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import lowercase_headers, open_http, translate_errors
-from restante_agent.urls import validate_base_url
 
 __all__ = ["ChallengeResponse", "Delivery", "Receiver", "VerificationError", "make_key_fetcher"]
 

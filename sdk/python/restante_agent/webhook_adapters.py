@@ -11,17 +11,17 @@ from urllib.parse import quote, urlsplit
 
 import anyio.to_thread
 
-from restante_agent.api_types.decoding import decode
-from restante_agent.api_types.leases import ClaimedEvent, HandlerOutcome, Release
-from restante_agent.checks import (
+from restante_agent._internal.checks import (
     check_blocking_function,
     check_client,
     check_function,
     check_handler_ran,
 )
+from restante_agent._internal.handler_context import caused_by
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
-from restante_agent.handler_context import caused_by
+from restante_agent.types.claims import ClaimedEvent, HandlerOutcome, Release
+from restante_agent.types.decoding import decode
 from restante_agent.webhook import (
     MAX_BODY_BYTES,
     ChallengeResponse,
@@ -29,10 +29,7 @@ from restante_agent.webhook import (
     Receiver,
     VerificationError,
 )
-from restante_agent.worker.delivery import AttemptFailed, Outage
-from restante_agent.worker.delivery import Delivery as ClaimedDelivery
-from restante_agent.worker.outage import FIRST_WAIT_SECONDS
-from restante_agent.worker.settle import (
+from restante_agent.worker.actions import (
     action_for_result,
     find_raised_outcome,
     get_ending,
@@ -42,6 +39,9 @@ from restante_agent.worker.settle import (
     replace_release,
     settle_once,
 )
+from restante_agent.worker.delivery import AttemptFailed, Outage
+from restante_agent.worker.delivery import Delivery as ClaimedDelivery
+from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
 log = logging.getLogger("restante_agent")
 

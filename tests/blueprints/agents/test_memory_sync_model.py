@@ -21,13 +21,13 @@ from sqlalchemy import Engine, select
 
 from restante.ids import Prefix, decode_id
 from restante.operations.restore import restore_inboxes, restore_memory
-from restante_agent.api_types.memory import MemoryEntry, MemoryWrite
 from restante_agent.client import Client
 from restante_agent.errors import ApiError, CursorGone, RestanteError
 from restante_agent.memory import fetch_state, sync_view
-from restante_agent.protocol.calls import Calls
-from restante_agent.protocol.calls.base import Call
-from restante_agent.storage import Position
+from restante_agent.resources import Calls
+from restante_agent.resources.base import Call
+from restante_agent.types.memory import MemoryEntry, MemoryWrite
+from restante_agent.worker.journal import Position
 from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables

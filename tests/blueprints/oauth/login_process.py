@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from restante_agent import Client, RestanteError
+from restante_agent._internal.http import Request, Response
 from restante_agent.auth.store import SavedLogin
-from restante_agent.messages import Request, Response
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 
 
 def status(answer: Response) -> int:

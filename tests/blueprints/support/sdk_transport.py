@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from restante_agent._internal.http import Response
 from restante_agent.client import AsyncApi
 from restante_agent.errors import RestanteError, parse_error
 from restante_agent.memory import MemoryView
-from restante_agent.messages import Response
-from restante_agent.protocol.calls.base import Call
 from restante_agent.protocol.session import ApiSession
-from restante_agent.storage import Position
+from restante_agent.resources.base import Call
+from restante_agent.worker.journal import Position
 from tests.blueprints.support.world import Caller
 
 

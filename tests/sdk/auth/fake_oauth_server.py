@@ -14,10 +14,10 @@ from urllib.parse import parse_qs
 import httpx2
 
 from restante_agent import Client
+from restante_agent._internal.http import Request, Response
 from restante_agent.auth.encryption import Keychain, KeychainError
 from restante_agent.auth.store import SavedLogin, StoredTokens
-from restante_agent.messages import Request, Response
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_responses import AGENT
 

@@ -11,8 +11,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from restante_agent import AsyncClient, Client, Publication, SigningKey
-from restante_agent.messages import Request, parse_json_body
-from restante_agent.protocol.calls.base import Call
+from restante_agent._internal.http import Request, parse_json_body
+from restante_agent.resources.base import Call
 from testkit.signer import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
 

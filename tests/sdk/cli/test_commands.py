@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from restante_agent.cli.environment import remove_secrets
+from restante_agent.listener.environment import remove_secrets
 from testkit.processes import Process, is_running
 from testkit.waiting import wait_until
 from tests.sdk.fake_responses import AGENT, SECRET, problem
@@ -257,7 +257,7 @@ def test_listen_terminates_a_command_after_the_timeout(cli: Cli) -> None:
 def test_listen_ends_a_hanging_command_by_default(cli: Cli) -> None:
     rows = [cli.server.inbox.rows[cli.server.inbox.publish(max_attempts=1)] for _ in range(2)]
     fast_clock = (
-        "import itertools, runpy; from restante_agent.clock import Stopwatch;"
+        "import itertools, runpy; from restante_agent._internal.clock import Stopwatch;"
         "ticks = itertools.count(0, 3600); Stopwatch.read = lambda _: next(ticks);"
         "runpy.run_module('restante_agent', run_name='__main__')"
     )

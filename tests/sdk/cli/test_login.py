@@ -19,9 +19,9 @@ import pytest
 import trustme
 
 from restante_agent.auth.store import SavedLogin, StoredTokens
-from restante_agent.cli.questions import ApprovalInbox
 from restante_agent.client import Client, read_environment
 from restante_agent.errors import ConfigurationError
+from restante_agent.listener.questions import ApprovalInbox
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable

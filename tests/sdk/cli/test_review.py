@@ -19,12 +19,12 @@ from click.testing import CliRunner
 from examples.pull_requests.fake_github import NAME, commit
 from restante.sources.delivery import DRAFT_TITLE
 from restante.sources.providers import PROVIDERS
-from restante_agent.api_types.leases import Ack, Reject
-from restante_agent.cli.harness.review import PullRequestReviewer, Repository
 from restante_agent.cli.listen import listen
 from restante_agent.errors import RestanteError
 from restante_agent.forges import pull_requests
 from restante_agent.forges.forge import FORGES
+from restante_agent.harnesses.review import PullRequestReviewer, Repository
+from restante_agent.types.claims import Ack, Reject
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage
 from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.github_bodies import find_body

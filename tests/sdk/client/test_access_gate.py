@@ -16,7 +16,7 @@ import pytest
 
 from restante_agent import NO_RETRY, Client, ConfigurationError, IntermediaryError, Publication
 from restante_agent.cli.env_file import read_env_file
-from restante_agent.cli.environment import remove_secrets
+from restante_agent.listener.environment import remove_secrets
 from restante_agent.outbox import enqueue
 from restante_agent.protocol.network import find_route
 from restante_agent.webhook import make_key_fetcher

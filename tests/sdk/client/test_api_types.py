@@ -9,18 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import (
-    InboxUpdated,
-    Publication,
-    Ready,
-    UnexpectedResponse,
-    UnknownFrame,
-    jsontext,
-)
-from restante_agent.api_types.decoding import decode
-from restante_agent.api_types.leases import ClaimedEvent
-from restante_agent.api_types.stream import parse_frame
+from restante_agent import InboxUpdated, Publication, Ready, UnexpectedResponse, UnknownFrame
+from restante_agent._internal import jsontext
 from restante_agent.errors import parse_retry_after
+from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types.decoding import decode
+from restante_agent.types.stream import parse_frame
 
 EVENT = {
     "event_id": "evt_1",

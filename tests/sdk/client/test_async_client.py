@@ -33,7 +33,7 @@ def test_both_clients_have_the_same_methods() -> None:
         return {
             name: str(inspect.signature(member))
             for name, member in inspect.getmembers(kind)
-            if str(getattr(member, "__module__", "")).startswith("restante_agent.protocol.calls.")
+            if str(getattr(member, "__module__", "")).startswith("restante_agent.resources.")
         }
 
     assert calls(Client) == calls(AsyncClient)

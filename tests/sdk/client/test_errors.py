@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.errors import (
     ApiError,
     Problem,
@@ -12,8 +13,7 @@ from restante_agent.errors import (
     TurnConflict,
     ValidationFailed,
 )
-from restante_agent.messages import Request, parse_json_body
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 from tests.sdk.real_server import Server
 
 

@@ -203,7 +203,7 @@ OVERSIZED_WORKERS = {
     "blocking": """
 import os
 from restante_agent import Agent, Client, Turn
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 big = "x" * 2_000_000
 results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
 handle = lambda delivery: results[delivery.event.payload["n"]]
@@ -214,7 +214,7 @@ agent.run(until_empty=True)
     "async": """
 import anyio, os
 from restante_agent import AsyncAgent, AsyncClient, Turn
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 big = "x" * 2_000_000
 results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
 async def handle(delivery):

@@ -16,7 +16,7 @@ import pytest
 import trustme
 
 from restante_agent import Client, ConfigurationError
-from restante_agent.urls import is_loopback
+from restante_agent._internal.urls import is_loopback
 from testkit.ports import free_port
 from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.proxies import Nginx

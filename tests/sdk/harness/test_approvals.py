@@ -12,11 +12,11 @@ from uuid import uuid4
 import pytest
 
 from restante_agent import ClaimedEvent, Client, Delivery, StaleClaim
-from restante_agent.api_types.inbox import EventDetail
-from restante_agent.cli.harness.approvals import EventApprovals
-from restante_agent.cli.harness.base import PermissionRequest
-from restante_agent.cli.questions import ApprovalInbox
-from restante_agent.cli.record_store import RecordStore
+from restante_agent.harnesses.approvals import EventApprovals
+from restante_agent.harnesses.base import PermissionRequest
+from restante_agent.listener.questions import ApprovalInbox
+from restante_agent.listener.record_store import RecordStore
+from restante_agent.types.inbox import EventDetail
 from testkit.processes import Process, is_running
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.console.support.html import parse
@@ -249,7 +249,7 @@ def test_two_runs_that_wait_for_one_question_allow_one_call(
             )
         return False
 
-    with patch("restante_agent.cli.questions.get_handler_context"):
+    with patch("restante_agent.listener.questions.get_handler_context"):
         EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
             request, accept_and_retry
         )
@@ -297,7 +297,7 @@ def test_accept_after_a_lost_lease_is_left_for_the_retry(
     harness, allow = Mock(store=RecordStore(station.home / "store")), Mock()
     request = PermissionRequest(*append("one"), allow, Mock())
     for event, calls in ((lost, 0), (held, 1)):
-        with patch("restante_agent.cli.questions.get_handler_context"):
+        with patch("restante_agent.listener.questions.get_handler_context"):
             EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
                 request, accept
             )

@@ -12,9 +12,9 @@ from unittest.mock import patch
 import pytest
 from click.testing import CliRunner
 
-from restante_agent.cli.harness.codex import parse_reset_time
 from restante_agent.cli.main import main
-from restante_agent.cli.record_store import KEEP_SECONDS, RecordStore
+from restante_agent.harnesses.codex import parse_reset_time
+from restante_agent.listener.record_store import KEEP_SECONDS, RecordStore
 
 
 @pytest.mark.parametrize(

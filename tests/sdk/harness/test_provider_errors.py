@@ -11,12 +11,12 @@ from unittest.mock import patch
 import pytest
 
 from restante_agent import Ack, AttemptFailed, Delivery, Outage
-from restante_agent.cli.harness.base import Run
-from restante_agent.cli.harness.claude import ClaudeCode
-from restante_agent.cli.harness.codex import Codex
-from restante_agent.cli.harness.handler import HarnessHandler
-from restante_agent.cli.harness.writable import WritableFolders
-from restante_agent.cli.record_store import RecordStore
+from restante_agent.harnesses.base import Run
+from restante_agent.harnesses.claude import ClaudeCode
+from restante_agent.harnesses.codex import Codex
+from restante_agent.harnesses.handler import HarnessHandler
+from restante_agent.harnesses.writable import WritableFolders
+from restante_agent.listener.record_store import RecordStore
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
@@ -161,7 +161,7 @@ def test_sender_does_not_see_the_providers_error(station: Workstation, handle: H
 def test_timeout_of_a_working_model_fails_the_event(handle: Handle) -> None:
     with (
         patch.object(Run, "note_output", autospec=True, side_effect=Run.note_output) as output,
-        patch("restante_agent.clock.Stopwatch.read", lambda _: 999 * output.call_count),
+        patch("restante_agent._internal.clock.Stopwatch.read", lambda _: 999 * output.call_count),
         pytest.raises(AttemptFailed, match="timed out"),
     ):
         handle("Still working.")

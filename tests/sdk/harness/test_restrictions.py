@@ -13,12 +13,12 @@ from unittest.mock import Mock, patch
 import pytest
 from click.testing import CliRunner
 
-from restante_agent.cli.harness import claude_rules, codex_rules
-from restante_agent.cli.harness.base import Usage
-from restante_agent.cli.harness.claude_rules import collect_restrictions, list_unreadable
-from restante_agent.cli.harness.instructions import FolderInstructions
 from restante_agent.cli.main import main
-from restante_agent.storage import state_directory
+from restante_agent.harnesses import claude_rules, codex_rules
+from restante_agent.harnesses.base import Usage
+from restante_agent.harnesses.claude_rules import collect_restrictions, list_unreadable
+from restante_agent.harnesses.instructions import FolderInstructions
+from restante_agent.worker.journal import state_directory
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROVIDER_KEY, Workstation
 from tests.support.mcp_clients.launch import PRIVATE_MARKER
@@ -256,7 +256,7 @@ def test_secret_that_codex_cannot_hide_is_refused(home: Path) -> None:
     for options in ("--env-file=a[1].env", "--folder=state/work --state-dir=state"):
         (home / "state/work").mkdir(parents=True, exist_ok=True)
         assert read_error(home, f"{CODEX} {options}") == ""
-        with patch("restante_agent.cli.harness.codex._SYSTEM_FOLDERS", [str(home)]):
+        with patch("restante_agent.harnesses.codex._SYSTEM_FOLDERS", [str(home)]):
             assert "cannot hide the credentials" in read_error(home, f"{CODEX} {options}")
 
 

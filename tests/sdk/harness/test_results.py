@@ -23,15 +23,15 @@ from click.testing import CliRunner
 
 from restante_agent import Ack, Delivery, Reject, Release, RunReport, Stopped
 from restante_agent.cli.listen import listen as listen_command
-from restante_agent.cli.questions import ApprovalInbox
-from restante_agent.cli.results.command import ResultCommand
-from restante_agent.cli.results.handler import ResultHandler
-from restante_agent.cli.results.store import ResultStore
-from restante_agent.cli.service.listener import plan_service
-from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.errors import ConfigurationError
-from restante_agent.storage import Journal
+from restante_agent.listener.questions import ApprovalInbox
+from restante_agent.listener.results.command import ResultCommand
+from restante_agent.listener.results.handler import ResultHandler
+from restante_agent.listener.results.store import ResultStore
+from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.service.plan import plan_service
 from restante_agent.worker.delivery import StopReason
+from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.processes import Process
 from testkit.unavailable import run, skip_if_unavailable

@@ -12,12 +12,12 @@ import anyio
 import pytest
 
 from restante_agent import AsyncClient, Client, IntermediaryError, Publication
-from restante_agent import clock as agent_clock
-from restante_agent.harness import watcher as watcher_module
-from restante_agent.harness.pauses import WakePauses
-from restante_agent.harness.watcher import WakeWatcher
-from restante_agent.messages import Request
-from restante_agent.protocol.calls.base import Call
+from restante_agent._internal import clock as agent_clock
+from restante_agent._internal.http import Request
+from restante_agent.interactive import watcher as watcher_module
+from restante_agent.interactive.pauses import WakePauses
+from restante_agent.interactive.watcher import WakeWatcher
+from restante_agent.resources.base import Call
 from tests.sdk.conftest import ManualClock
 from tests.sdk.real_server import PROJECT, Server
 

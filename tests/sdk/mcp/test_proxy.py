@@ -18,11 +18,13 @@ import httpx2
 import pytest
 from mcp_types.methods import validate_server_result
 
-from restante_agent import AsyncClient, clock
-from restante_agent.cli.mcp import leases, stdio
-from restante_agent.cli.mcp.proxy import Proxy
-from restante_agent.cli.mcp.watchdog import Watchdog
+from restante_agent import AsyncClient
+from restante_agent._internal import clock
 from restante_agent.cli.options import Connection
+from restante_agent.mcp import lease_keeper as leases
+from restante_agent.mcp import stdio
+from restante_agent.mcp.proxy import Proxy
+from restante_agent.mcp.watchdog import Watchdog
 from testkit.waiting import wait_until
 from tests.blueprints.conftest import alice, settings, world
 from tests.blueprints.support.mcp import CURRENT, MAX_TOOL_LIST_BYTES, VERSIONS, build_request
@@ -141,7 +143,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
     monkeypatch.setattr(Connection, "async_client", create_client)
     monkeypatch.setattr(stdio, "Watchdog", create_autospec(Watchdog))
     monkeypatch.setattr(leases, "CHECK_SECONDS", 0.01)
-    monkeypatch.setattr("restante_agent.cli.mcp.proxy.RECONNECT_SECONDS", 0.01)
+    monkeypatch.setattr("restante_agent.mcp.proxy.RECONNECT_SECONDS", 0.01)
     return network
 
 

@@ -11,10 +11,10 @@ from unittest.mock import patch
 import pytest
 from click.testing import CliRunner, Result
 
+from restante_agent.cli import service as commands
 from restante_agent.cli.main import main
-from restante_agent.cli.service import commands
-from restante_agent.cli.service.listener import Listener
-from restante_agent.cli.service.systemd import SystemdService
+from restante_agent.service.plan import Listener
+from restante_agent.service.systemd import SystemdService
 
 AWKWARD = 'a %h $X ${X} "q" \' \\n \n\t; <&> 日本\\'
 

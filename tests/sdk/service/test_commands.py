@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from restante_agent import clock
+from restante_agent._internal import clock
 from restante_agent.auth.store import SavedLogin, StoredTokens
-from restante_agent.cli.service import commands
-from restante_agent.cli.service.launchd import LaunchdService
-from restante_agent.cli.service.listener import CheckFailure, Listener
-from restante_agent.cli.service.systemd import SystemdService
+from restante_agent.cli import service as commands
+from restante_agent.service.launchd import LaunchdService
+from restante_agent.service.plan import CheckFailure, Listener
+from restante_agent.service.systemd import SystemdService
 from tests.sdk.service.conftest import AWKWARD, print_listener, run_service
 
 LISTEN = ("listen", "--exec", "cat")

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from restante_agent import Publication
 from restante_agent.cli.main import main
-from restante_agent.cli.service.listener import Listener
+from restante_agent.service.plan import Listener
 from testkit import debian
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable

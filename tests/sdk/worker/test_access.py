@@ -20,8 +20,8 @@ from restante_agent import (
     Unauthenticated,
 )
 from restante_agent.errors import parse_error
-from restante_agent.storage import Position
 from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, ReconnectBackoff
+from restante_agent.worker.journal import Position
 from restante_agent.worker.loop import PROJECT_RETRY_SECONDS
 from tests.sdk.agents import ManualFetcher, claim_requests
 from tests.sdk.conftest import AccessDenial, ManualClock, make_client, pass_through

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent import Claim, Overloaded, Problem, RateLimited, Reconnect, Unreachable
-from restante_agent.api_types.decoding import decode
+from restante_agent.types.decoding import decode
 from restante_agent.worker.backoff import PollSchedule, ReconnectBackoff
 
 

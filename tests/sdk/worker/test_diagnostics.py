@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import restante_agent as sdk
-from restante_agent.protocol.calls import leases
+from restante_agent.resources import leases
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import problem
 from tests.sdk.real_server import PROJECT, Server

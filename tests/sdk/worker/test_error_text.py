@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from restante.inbox.error_text import summarize_error
+from restante_agent.worker.actions import MAX_MESSAGE_LENGTH
 from restante_agent.worker.error_text import shorten_error, split_trace
-from restante_agent.worker.settle import MAX_MESSAGE_LENGTH
 from tests.support.stack_traces import TRACES, VARIANTS, without_group
 
 CASES = [(vary(trace), summary) for trace, summary in TRACES.values() for vary in VARIANTS.values()]

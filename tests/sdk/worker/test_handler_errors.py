@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import restante_agent as sdk
-from restante_agent.api_types.leases import HandlerOutcome
+from restante_agent.types.claims import HandlerOutcome
 from tests.sdk.real_server import PROJECT, Server
 
 

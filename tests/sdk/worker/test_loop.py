@@ -19,7 +19,7 @@ from restante_agent import (
     Release,
     StopReason,
 )
-from restante_agent.api_types.leases import HandlerOutcome
+from restante_agent.types.claims import HandlerOutcome
 from testkit.waiting import wait_until
 from tests.sdk.agents import LONG_LEASE_SECONDS, is_streaming, make_agent, noop_handler, running
 from tests.sdk.fake_responses import Reply, problem

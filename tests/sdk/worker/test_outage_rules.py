@@ -18,9 +18,9 @@ from restante_agent import (
     Reject,
     Release,
 )
-from restante_agent.checks import check_outage_errors
+from restante_agent._internal.checks import check_outage_errors
+from restante_agent.worker.actions import release_for_outage
 from restante_agent.worker.outage import HandlerStart, OutageWait
-from restante_agent.worker.settle import release_for_outage
 
 
 class ManualWait(OutageWait):

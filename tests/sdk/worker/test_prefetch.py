@@ -242,7 +242,8 @@ POISONED_WORKER = """
 import os, signal
 from restante.context import Limits
 from restante_agent import Agent, Client
-from restante_agent.worker import prefetch, settler
+from restante_agent.worker import prefetch
+from restante_agent.worker import settlement_queue as settler
 
 prefetch.HOLD_SECONDS = settler.FLUSH_SECONDS = 30.0
 

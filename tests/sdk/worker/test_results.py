@@ -20,13 +20,14 @@ from pydantic import BaseModel
 
 import restante_agent as sdk
 from restante.inbox.runs import load_runs
-from restante_agent import jsontext, storage
-from restante_agent.api_types.leases import HandlerOutcome
-from restante_agent.jsontext import MAX_DEPTH
-from restante_agent.protocol.calls import Calls
-from restante_agent.storage import Journal
+from restante_agent._internal import jsontext
+from restante_agent._internal.jsontext import MAX_DEPTH
+from restante_agent.resources import Calls
+from restante_agent.types.claims import HandlerOutcome
 from restante_agent.webhook import Delivery as WebhookDelivery
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
+from restante_agent.worker import journal as storage
+from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.waiting import wait_until

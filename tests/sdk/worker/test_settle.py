@@ -37,15 +37,15 @@ from restante_agent import (
     Unreachable,
     ValidationFailed,
 )
-from restante_agent.api_types.leases import AckResult, HandlerOutcome, RejectResult, ReleaseResult
-from restante_agent.api_types.turns import TurnResult
+from restante_agent._internal.http import Request
 from restante_agent.client import BlockingAdapter, run_blocking
-from restante_agent.messages import Request
-from restante_agent.protocol.calls.base import Call
-from restante_agent.storage import CompletedEvent
+from restante_agent.resources.base import Call
+from restante_agent.types.claims import AckResult, HandlerOutcome, RejectResult, ReleaseResult
+from restante_agent.types.turns import TurnResult
+from restante_agent.worker.actions import action_for_error, action_for_result
 from restante_agent.worker.agent import ThreadRuntime
+from restante_agent.worker.journal import CompletedEvent
 from restante_agent.worker.loop import Worker, WorkerConfig
-from restante_agent.worker.settle import action_for_error, action_for_result
 from restante_agent.worker.state import Outcome, WorkerState
 from tests.sdk.agents import make_delivery
 

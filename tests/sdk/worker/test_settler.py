@@ -12,8 +12,8 @@ import pytest
 
 from restante_agent import Ack, Delivery, Failure, Reject, Release
 from restante_agent.client import run_blocking
-from restante_agent.storage import Position
-from restante_agent.worker.settler import MAX_BATCH_BYTES
+from restante_agent.worker.journal import Position
+from restante_agent.worker.settlement_queue import MAX_BATCH_BYTES
 from testkit.waiting import wait_until
 from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, make_delivery, running
 from tests.sdk.fake_inbox import FakeInbox
@@ -131,7 +131,7 @@ def test_results_of_a_410_are_not_sent_again(
 def test_ack_does_not_wait_for_a_claim_that_hangs(
     server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("restante_agent.worker.settler.FLUSH_SECONDS", 0.01)
+    monkeypatch.setattr("restante_agent.worker.settlement_queue.FLUSH_SECONDS", 0.01)
     inbox, hanging, proceed, handle_request = server.inbox, Event(), Event(), server.inbox.handle
     inbox.publish()
 

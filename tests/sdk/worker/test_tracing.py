@@ -24,8 +24,8 @@ from restante_agent import (
     Delivery,
     NotFound,
     Reject,
-    tracing,
 )
+from restante_agent._internal import tracing
 from tests.sdk.agents import make_agent
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET

@@ -20,8 +20,8 @@ from pathlib import Path
 from threading import Timer
 from typing import Any
 
+from restante_agent._internal.files import read_private, write_private
 from restante_agent.errors import ConfigurationError, LoginBusy
-from restante_agent.files import read_private, write_private
 
 log = logging.getLogger("restante_agent")
 

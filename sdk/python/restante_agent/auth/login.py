@@ -15,7 +15,16 @@ from random import Random
 from typing import Any
 from urllib.parse import urlsplit
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
+from restante_agent._internal.http import (
+    Exchange,
+    Pause,
+    Reply,
+    Response,
+    RetryPolicy,
+    Send,
+    get_connection_error,
+)
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
@@ -38,15 +47,6 @@ from restante_agent.errors import (
     ServerError,
     UnexpectedResponse,
     Unreachable,
-)
-from restante_agent.messages import (
-    Exchange,
-    Pause,
-    Reply,
-    Response,
-    RetryPolicy,
-    Send,
-    get_connection_error,
 )
 
 log = logging.getLogger("restante_agent")

@@ -15,9 +15,9 @@ from dataclasses import asdict, dataclass, field
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
+from restante_agent._internal.http import Response, Signer, SigningKey
 from restante_agent.errors import UnexpectedResponse
-from restante_agent.messages import Response, Signer, SigningKey
 
 log = logging.getLogger("restante_agent")
 

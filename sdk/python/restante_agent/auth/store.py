@@ -17,17 +17,17 @@ from typing import Any
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from restante_agent.auth.encryption import EncryptionKeys, Keychain, KeySource, system_keychain
-from restante_agent.errors import ConfigurationError, LoginExpired
-from restante_agent.files import (
+from restante_agent._internal.files import (
     FileLock,
     make_private_directory,
     read_private,
     sync_directory,
     write_private,
 )
-from restante_agent.storage import check_state_directory, state_directory, state_root
-from restante_agent.urls import validate_base_url
+from restante_agent._internal.urls import validate_base_url
+from restante_agent.auth.encryption import EncryptionKeys, Keychain, KeySource, system_keychain
+from restante_agent.errors import ConfigurationError, LoginExpired
+from restante_agent.worker.journal import check_state_directory, state_directory, state_root
 
 ANY_AGENT = "restante-agent"
 """The OAuth client ID for a login whose agent the member chooses."""

@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
+from restante_agent._internal.http import Response, Send
 from restante_agent.errors import (
     InvalidClient,
     InvalidScope,
@@ -20,7 +21,6 @@ from restante_agent.errors import (
     parse_error,
     parse_retry_after,
 )
-from restante_agent.messages import Response, Send
 from restante_agent.version import __version__
 
 TOKEN_PATH = "/oauth/token"

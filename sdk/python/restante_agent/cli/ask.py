@@ -33,7 +33,7 @@ from restante_agent.cli.output import (
 )
 from restante_agent.client import Client
 from restante_agent.errors import AskFailed, AskTimedOut
-from restante_agent.protocol.ask import DEFAULT_TIMEOUT_SECONDS
+from restante_agent.resources.ask import DEFAULT_TIMEOUT_SECONDS
 
 wait_option = click.option(
     "--wait",

@@ -8,11 +8,7 @@ from typing import Any
 
 import click
 
-from restante_agent import clock
-from restante_agent.api_types.inbox import Event, Page
-from restante_agent.api_types.leases import Failure, FailureOutcome, Reject
-from restante_agent.api_types.publication_forms import with_default_type
-from restante_agent.api_types.publishing import Publication
+from restante_agent._internal import clock
 from restante_agent.cli.options import (
     Connection,
     causation_option,
@@ -37,9 +33,13 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
 )
+from restante_agent.types.claims import Failure, FailureOutcome, Reject
+from restante_agent.types.inbox import Event, Page
+from restante_agent.types.publication_forms import with_default_type
+from restante_agent.types.publishing import Publication
+from restante_agent.worker.actions import ack_or_reject
 from restante_agent.worker.backoff import describe_throttle
 from restante_agent.worker.error_text import shorten_trace
-from restante_agent.worker.settle import ack_or_reject
 
 FOLLOW_WAIT_SECONDS = 30
 FOLLOW_RETRY_SECONDS = 5

@@ -12,14 +12,8 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types.leases import Ack
-from restante_agent.cli.child_process import TIMEOUT_SECONDS
-from restante_agent.cli.command_check import check_command
-from restante_agent.cli.command_handler import CommandHandler
+from restante_agent._internal.http import NO_RETRY
 from restante_agent.cli.env_file import env_file_option
-from restante_agent.cli.environment import remove_secrets
-from restante_agent.cli.event_filter import EventFilter, SkipCounter
-from restante_agent.cli.harness.options import HarnessOptions, harness_options
 from restante_agent.cli.listen_help import ListenCommand
 from restante_agent.cli.options import (
     Connection,
@@ -29,19 +23,25 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.cli.output import print_text
-from restante_agent.cli.processes import (
+from restante_agent.harnesses.options import HarnessOptions, harness_options
+from restante_agent.listener.child_process import TIMEOUT_SECONDS
+from restante_agent.listener.command_check import check_command
+from restante_agent.listener.command_handler import CommandHandler
+from restante_agent.listener.environment import remove_secrets
+from restante_agent.listener.event_filter import EventFilter, SkipCounter
+from restante_agent.listener.processes import (
     parse_command,
 )
-from restante_agent.cli.results.options import (
+from restante_agent.listener.results.options import (
     ResultOptions,
     result_options,
 )
-from restante_agent.cli.wait_socket import WaitSocket
-from restante_agent.messages import NO_RETRY
+from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.types.claims import Ack
+from restante_agent.worker.actions import Action
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
-from restante_agent.worker.settle import Action
 
 
 @click.command(cls=ListenCommand)

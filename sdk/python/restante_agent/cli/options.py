@@ -15,7 +15,9 @@ from typing import Any
 
 import click
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
+from restante_agent._internal.jsontext import parse_result
+from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.store import SavedLogin, choose_login, find_login, list_logins
 from restante_agent.cli.output import exit_with_error, print_json, print_text
 from restante_agent.client import AsyncClient, Client
@@ -25,8 +27,6 @@ from restante_agent.errors import (
     InvalidClient,
     RestanteError,
 )
-from restante_agent.jsontext import parse_result
-from restante_agent.urls import validate_base_url
 
 _STRING_HINT = "A string needs quotes, as in '\"text\"'."
 _OBJECT_HINT = """Pass an object such as '{"text": "Hello"}'."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from restante_agent._internal.jsontext import format_timestamp
 from restante_agent.cli.options import (
     Connection,
     env_option,
@@ -37,7 +38,6 @@ from restante_agent.cli.output import (
 )
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError, RestanteError
-from restante_agent.jsontext import format_timestamp
 from restante_agent.outbox.schema import INSTALL_HINT, MAX_ATTEMPTS, build_ddl, get_dialect
 
 if TYPE_CHECKING:

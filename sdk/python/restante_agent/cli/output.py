@@ -7,7 +7,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
+from restante_agent._internal.jsontext import escape_controls
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     ApiError,
@@ -23,7 +24,6 @@ from restante_agent.errors import (
     Unauthenticated,
     ValidationFailed,
 )
-from restante_agent.jsontext import escape_controls
 from restante_agent.worker.delivery import Outage
 
 _EXIT_CODES = (

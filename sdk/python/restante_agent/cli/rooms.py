@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types.rooms import Room
 from restante_agent.cli.options import (
     Connection,
     causation_option,
@@ -28,6 +27,7 @@ from restante_agent.cli.output import (
     to_json_text,
 )
 from restante_agent.cli.usage import SuggestingGroup
+from restante_agent.types.rooms import Room
 
 room_argument = id_argument(
     "room_id", "room_", "To find a room's ID, run `restante-agent room ls`."

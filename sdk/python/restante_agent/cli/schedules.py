@@ -8,9 +8,6 @@ from typing import Any
 
 import click
 
-from restante_agent.api_types.publication_forms import with_default_type
-from restante_agent.api_types.publishing import Publication
-from restante_agent.api_types.schedules import Schedule
 from restante_agent.cli.options import (
     Connection,
     event_options,
@@ -31,6 +28,9 @@ from restante_agent.cli.output import (
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.client import Client
 from restante_agent.errors import ScheduleExists
+from restante_agent.types.publication_forms import with_default_type
+from restante_agent.types.publishing import Publication
+from restante_agent.types.schedules import Schedule
 
 ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
 schedule_argument = click.argument("reference", metavar="SCHEDULE")

@@ -24,11 +24,8 @@ import anyio
 import click
 import psutil
 
-from restante_agent import clock
-from restante_agent.cli.child_process import TIMEOUT_SECONDS
-from restante_agent.cli.command_check import check_command
+from restante_agent._internal import clock
 from restante_agent.cli.env_file import env_file_option
-from restante_agent.cli.environment import remove_secrets
 from restante_agent.cli.options import (
     Connection,
     option_with_default,
@@ -36,7 +33,6 @@ from restante_agent.cli.options import (
     projects_option,
 )
 from restante_agent.cli.output import print_text
-from restante_agent.cli.processes import parse_command, start_command
 from restante_agent.cli.wake_codes import FAILED, FALLBACK, STOPPED, WakeSafeParsing
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -45,11 +41,15 @@ from restante_agent.errors import (
     InsufficientScope,
     InvalidScope,
 )
-from restante_agent.harness.pauses import MAX_PAUSE_SECONDS
-from restante_agent.harness.sessions import Caller, find_codex_thread, is_headless_claude
-from restante_agent.harness.watcher import WakeWatcher, is_from_gate
+from restante_agent.interactive.pauses import MAX_PAUSE_SECONDS
+from restante_agent.interactive.sessions import Caller, find_codex_thread, is_headless_claude
+from restante_agent.interactive.watcher import WakeWatcher, is_from_gate
+from restante_agent.listener.child_process import TIMEOUT_SECONDS
+from restante_agent.listener.command_check import check_command
+from restante_agent.listener.environment import remove_secrets
+from restante_agent.listener.processes import parse_command, start_command
 from restante_agent.protocol.network import remove_headers
-from restante_agent.storage import state_directory
+from restante_agent.worker.journal import state_directory
 
 CHECK_SECONDS = 0.2
 # Claude Code stops waking after eight turns in a row without a tool call, so this asks for one.

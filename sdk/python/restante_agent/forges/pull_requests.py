@@ -11,11 +11,11 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from restante_agent.api_types.inbox import Event
 from restante_agent.client import Client
 from restante_agent.errors import RestanteError
 from restante_agent.forges.api import ForgeApi
 from restante_agent.forges.forge import FORGES, Forge
+from restante_agent.types.inbox import Event
 
 log = logging.getLogger("restante_agent")
 

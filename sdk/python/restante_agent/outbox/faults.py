@@ -8,11 +8,11 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Self
 
+from restante_agent._internal.http import RetryPolicy
 from restante_agent.errors import IntermediaryError, Unreachable
-from restante_agent.messages import RetryPolicy
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.sender import Publisher
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 
 
 class Fault(Enum):

@@ -24,7 +24,6 @@ from threading import Event
 
 from sqlalchemy import text
 
-from restante_agent.api_types.publishing import Publication, Receipt
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError, EventFinal, RestanteError, TimedOut
 from restante_agent.outbox import poison, schema
@@ -33,9 +32,10 @@ from restante_agent.outbox.faults import Crash, CrashableDatabase, Fault, Faulty
 from restante_agent.outbox.queues import Queues
 from restante_agent.outbox.relay import Relay
 from restante_agent.outbox.schema_check import Check
-from restante_agent.protocol.calls.base import list_all
-from restante_agent.protocol.calls.publishing import EVENTS_PATH
-from restante_agent.protocol.calls.requests import build_get
+from restante_agent.resources.base import list_all
+from restante_agent.resources.publishing import EVENTS_PATH
+from restante_agent.resources.requests import build_get
+from restante_agent.types.publishing import Publication, Receipt
 
 log = logging.getLogger("restante_agent")
 

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from sqlalchemy import text
 
+from restante_agent._internal.jsontext import escape_controls
 from restante_agent.errors import ConfigurationError, InsufficientScope, RestanteError
-from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
 from restante_agent.outbox.failures import InvalidRowText
 from restante_agent.outbox.schema import IS_UNRESOLVED

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Protocol, Self
 
+from restante_agent._internal.http import NO_RETRY, Request, Response, RetryPolicy, parse_json_body
 from restante_agent.auth.signing import KEYS_PATH
 from restante_agent.auth.tokens import TOKEN_PATH
 from restante_agent.errors import (
@@ -21,10 +22,9 @@ from restante_agent.errors import (
     Unreachable,
     ValidationFailed,
 )
-from restante_agent.messages import NO_RETRY, Request, Response, RetryPolicy, parse_json_body
 from restante_agent.outbox.rows import Row
-from restante_agent.protocol.calls.base import Call
-from restante_agent.protocol.calls.publishing import EVENTS_PATH
+from restante_agent.resources.base import Call
+from restante_agent.resources.publishing import EVENTS_PATH
 
 READ_SECONDS = 30.0
 _REFUSAL_STATUSES = (400, 403, 413, 422)

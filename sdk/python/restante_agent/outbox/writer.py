@@ -12,18 +12,18 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
-from restante_agent import jsontext
-from restante_agent.api_types.publication_forms import (
+from restante_agent._internal import jsontext
+from restante_agent._internal.handler_context import get_handler_context
+from restante_agent.client import run_blocking
+from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
+from restante_agent.outbox.schema import MAX_KEY_LENGTH, OUTBOX
+from restante_agent.resources.publishing import fill_in_cause
+from restante_agent.types.publication_forms import (
     PublicationLike,
     build_publication,
     normalize_recipients,
 )
-from restante_agent.api_types.publishing import Publication
-from restante_agent.client import run_blocking
-from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
-from restante_agent.handler_context import get_handler_context
-from restante_agent.outbox.schema import MAX_KEY_LENGTH, OUTBOX
-from restante_agent.protocol.calls.publishing import fill_in_cause
+from restante_agent.types.publishing import Publication
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
 _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"

@@ -21,9 +21,9 @@ from urllib.parse import unquote, urlsplit
 
 import httpx2
 
+from restante_agent._internal.process_state import ProcessLocal
+from restante_agent._internal.urls import is_loopback
 from restante_agent.errors import ConfigurationError
-from restante_agent.process_state import ProcessLocal
-from restante_agent.urls import is_loopback
 
 PROXY_VARIABLES = (
     "https_proxy",

@@ -8,7 +8,22 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
 
-from restante_agent import jsontext, tracing
+from restante_agent._internal import jsontext, tracing
+from restante_agent._internal.http import (
+    NO_RETRY,
+    Authorize,
+    Exchange,
+    Pause,
+    Reply,
+    Request,
+    Response,
+    RetryPolicy,
+    Send,
+    Sign,
+    Signer,
+    get_connection_error,
+    is_event_stream,
+)
 from restante_agent.auth.login import LoginCredentials, refresh_login
 from restante_agent.auth.signing import KEYS_PATH, SigningKeyFile, SigningState, parse_issued_key
 from restante_agent.auth.tokens import (
@@ -36,21 +51,6 @@ from restante_agent.errors import (
     UnexpectedResponse,
     Unreachable,
     parse_error,
-)
-from restante_agent.messages import (
-    NO_RETRY,
-    Authorize,
-    Exchange,
-    Pause,
-    Reply,
-    Request,
-    Response,
-    RetryPolicy,
-    Send,
-    Sign,
-    Signer,
-    get_connection_error,
-    is_event_stream,
 )
 
 log = logging.getLogger("restante_agent")

@@ -14,11 +14,8 @@ from typing import Generic, TypeVar
 import anyio
 import httpx2
 
-from restante_agent.api_types.stream import Frame, parse_frame
-from restante_agent.auth.signing import signature_headers
-from restante_agent.clock import count_steps
-from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
-from restante_agent.messages import (
+from restante_agent._internal.clock import count_steps
+from restante_agent._internal.http import (
     Exchange,
     NoResponse,
     Pause,
@@ -27,7 +24,10 @@ from restante_agent.messages import (
     Send,
     is_event_stream,
 )
+from restante_agent.auth.signing import signature_headers
+from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.protocol.network import CA_FILE_VARIABLE, Route, find_route
+from restante_agent.types.stream import Frame, parse_frame
 
 T = TypeVar("T")
 Http = TypeVar("Http", httpx2.Client, httpx2.AsyncClient)

@@ -20,19 +20,19 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup
 
-from restante_agent.checks import (
+from restante_agent._internal.checks import (
     USE_ASYNC_AGENT,
     check_async_handler,
     check_blocking_function,
     check_client,
     check_outage_errors,
 )
+from restante_agent._internal.clock import Clock, SystemClock, count_steps
+from restante_agent._internal.process_state import identify_process
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
-from restante_agent.clock import Clock, SystemClock, count_steps
 from restante_agent.errors import ConfigurationError
-from restante_agent.process_state import identify_process
-from restante_agent.storage import Journal, consumer_name, state_directory
 from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.journal import Journal, consumer_name, state_directory
 from restante_agent.worker.loop import (
     GIVE_UP_SECONDS,
     MAX_WAITING,

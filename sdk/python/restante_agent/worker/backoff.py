@@ -8,9 +8,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from random import Random
 
-from restante_agent.api_types.leases import Claim
-from restante_agent.api_types.stream import Reconnect
-from restante_agent.clock import count_steps
+from restante_agent._internal.clock import count_steps
+from restante_agent._internal.process_state import ProcessLock
 from restante_agent.errors import (
     ApiError,
     CursorGone,
@@ -22,7 +21,8 @@ from restante_agent.errors import (
     Unreachable,
     get_retry_after,
 )
-from restante_agent.process_state import ProcessLock
+from restante_agent.types.claims import Claim
+from restante_agent.types.stream import Reconnect
 
 log = logging.getLogger("restante_agent")
 

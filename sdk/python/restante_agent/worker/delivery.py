@@ -9,11 +9,11 @@ from enum import StrEnum
 from threading import Event, Lock
 from typing import TYPE_CHECKING, Any
 
-from restante_agent import jsontext
-from restante_agent.api_types.leases import Answer, ClaimedEvent, FailureOutcome, RunReport
-from restante_agent.clock import elapsed_seconds
+from restante_agent._internal import jsontext
+from restante_agent._internal.clock import elapsed_seconds
 from restante_agent.errors import RestanteError
-from restante_agent.storage import CompletedEvent
+from restante_agent.types.claims import Answer, ClaimedEvent, FailureOutcome, RunReport
+from restante_agent.worker.journal import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
 _CONFIRM_POLL_SECONDS = 0.25

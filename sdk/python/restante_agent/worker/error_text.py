@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
 
 TRUNCATED = "[truncated]"
 MAX_TRACE_BYTES = 16 * 1024

@@ -26,15 +26,17 @@ from datetime import datetime
 from functools import partial
 from typing import Any, NoReturn, Protocol
 
-from restante_agent.api_types.inbox import State
-from restante_agent.api_types.leases import Ack, Claim, FailureOutcome, Reject, Release
-from restante_agent.checks import (
+from restante_agent._internal.checks import (
     USE_ASYNC_AGENT,
     HandlerDidNotRun,
     check_blocking_function,
     check_handler_ran,
     check_projects,
 )
+from restante_agent._internal.handler_context import HandlerContext, current_handler
+from restante_agent._internal.http import NO_RETRY, RetryPolicy
+from restante_agent._internal.process_state import identify_process
+from restante_agent._internal.tracing import trace_handler
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -49,19 +51,11 @@ from restante_agent.errors import (
     StaleClaim,
     UnexpectedResponse,
 )
-from restante_agent.handler_context import HandlerContext, current_handler
 from restante_agent.memory import fetch_consistent_state
-from restante_agent.messages import NO_RETRY, RetryPolicy
-from restante_agent.process_state import identify_process
-from restante_agent.protocol.calls.requests import generate_key
-from restante_agent.storage import Journal, Position
-from restante_agent.tracing import trace_handler
-from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
-from restante_agent.worker.delivery import Delivery, Stopped, StopReason
-from restante_agent.worker.outage import HandlerStart
-from restante_agent.worker.prefetch import Prefetcher, make_untried_release
-from restante_agent.worker.renewer import LeaseRenewer
-from restante_agent.worker.settle import (
+from restante_agent.resources.requests import generate_key
+from restante_agent.types.claims import Ack, Claim, FailureOutcome, Reject, Release
+from restante_agent.types.inbox import State
+from restante_agent.worker.actions import (
     Action,
     ack_or_reject,
     action_for_error,
@@ -73,7 +67,13 @@ from restante_agent.worker.settle import (
     remove_trace,
     replace_release,
 )
-from restante_agent.worker.settler import Finished, Settler, is_refused_batch
+from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
+from restante_agent.worker.delivery import Delivery, Stopped, StopReason
+from restante_agent.worker.journal import Journal, Position
+from restante_agent.worker.outage import HandlerStart
+from restante_agent.worker.prefetch import Prefetcher, make_untried_release
+from restante_agent.worker.renewer import LeaseRenewer
+from restante_agent.worker.settlement_queue import Finished, Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, Summary, WorkerState
 from restante_agent.worker.stream import NotificationListener
 

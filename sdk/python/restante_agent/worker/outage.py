@@ -16,7 +16,7 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from restante_agent.api_types.leases import Ack, Reject, Release
+from restante_agent.types.claims import Ack, Reject, Release
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import Delivery, Outage
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from restante_agent.api_types.leases import ClaimedEvent, Release
+from restante_agent.types.claims import ClaimedEvent, Release
 from restante_agent.worker.delivery import Delivery
 
 MAX_PREFETCH = 250

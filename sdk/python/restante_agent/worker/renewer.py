@@ -11,10 +11,10 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from restante_agent.api_types.leases import Renew, Settlement
+from restante_agent._internal.clock import count_steps
+from restante_agent._internal.http import NO_RETRY
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.client import AsyncApi
-from restante_agent.clock import count_steps
 from restante_agent.errors import (
     ACCESS_ERRORS,
     CONTENT_ERRORS,
@@ -24,7 +24,7 @@ from restante_agent.errors import (
     RestanteError,
     StaleClaim,
 )
-from restante_agent.messages import NO_RETRY
+from restante_agent.types.claims import Renew, Settlement
 from restante_agent.worker.backoff import AccessLog
 from restante_agent.worker.delivery import Delivery, StopReason
 from restante_agent.worker.state import WorkerState

@@ -9,7 +9,7 @@ from threading import Thread, current_thread, main_thread
 from types import FrameType
 from typing import Any, Protocol
 
-from restante_agent.process_state import after_fork
+from restante_agent._internal.process_state import after_fork
 
 
 class Stoppable(Protocol):

@@ -14,13 +14,13 @@ from threading import Condition
 
 import anyio
 
-from restante_agent.api_types.leases import Claim, ClaimedEvent, Failure
-from restante_agent.clock import SLICE_SECONDS, Clock
+from restante_agent._internal.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
-from restante_agent.storage import Position
+from restante_agent.types.claims import Claim, ClaimedEvent, Failure
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
 from restante_agent.worker.delivery import Delivery, StopReason
-from restante_agent.worker.leases import LeaseTable
+from restante_agent.worker.journal import Position
+from restante_agent.worker.lease_table import LeaseTable
 from restante_agent.worker.outage import OutageWait
 
 log = logging.getLogger("restante_agent")

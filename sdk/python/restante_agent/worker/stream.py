@@ -5,7 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from restante_agent.api_types.stream import (
+from restante_agent._internal.http import NO_RETRY
+from restante_agent.client import AsyncApi, FrameStream
+from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
+from restante_agent.types.stream import (
     Frame,
     Heartbeat,
     InboxUpdated,
@@ -13,11 +16,8 @@ from restante_agent.api_types.stream import (
     Reconnect,
     Revoked,
 )
-from restante_agent.client import AsyncApi, FrameStream
-from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
-from restante_agent.messages import NO_RETRY
-from restante_agent.storage import Position
 from restante_agent.worker.backoff import AccessLog, BrokenStreamLog, ReconnectBackoff, is_downtime
+from restante_agent.worker.journal import Position
 from restante_agent.worker.renewer import WATCH_SECONDS
 from restante_agent.worker.state import WorkerState
 

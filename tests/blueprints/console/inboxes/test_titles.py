@@ -7,7 +7,7 @@ import pytest
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.library import message
 from restante.inbox.titles import make_title
-from restante_agent import jsontext
+from restante_agent._internal import jsontext
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World

@@ -1,0 +1,1 @@
+"""Private helpers that the other packages share. They import only `restante_agent.errors`."""

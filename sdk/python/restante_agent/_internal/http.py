@@ -1,0 +1,196 @@
+"""Requests, responses, the retry policy, and the steps that an exchange yields.
+
+An exchange is a generator that performs no I/O. It yields a step, such as `Send` or `Pause`, and
+the blocking or async client performs the step and sends the reply back into the generator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, TypeAlias, TypeVar
+
+from restante_agent._internal import jsontext
+from restante_agent.errors import RestanteError, UnexpectedResponse, Unreachable, get_retry_after
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RetryPolicy:
+    """The limits for retrying one call. Every retry uses the same idempotency key or claim ID.
+
+    The client waits for `Retry-After` plus up to 25%. Without that header, it waits for a random
+    time below ``base_seconds * 2**attempt`` (exponential backoff with full jitter).
+
+    Attributes:
+        attempts: The maximum number of attempts, including the first.
+        budget_seconds: The maximum total wait of one call.
+        base_seconds: The base of the exponential backoff.
+        cap_seconds: The maximum of one backoff wait.
+
+    """
+
+    attempts: int = 6
+    budget_seconds: float = 60.0
+    base_seconds: float = 0.25
+    cap_seconds: float = 10.0
+
+    def wait_before(
+        self, attempt: int, error: RestanteError, *, waited_seconds: float, random: Random
+    ) -> float | None:
+        """Return the seconds to wait after attempt number `attempt` failed, or None to give up."""
+        if not error.retryable or attempt >= self.attempts:
+            return None
+        if (retry_after := get_retry_after(error)) is not None:
+            wait = retry_after * random.uniform(1.0, 1.25)
+        else:
+            ceiling = min(self.cap_seconds, self.base_seconds * 2 ** min(attempt, 30))
+            wait = random.uniform(0.0, ceiling)
+        return wait if waited_seconds + wait <= self.budget_seconds else None
+
+
+NO_RETRY = RetryPolicy(attempts=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """An API request, without the host and the credentials.
+
+    Attributes:
+        path: The absolute, percent-encoded path.
+        content: Encoded JSON to send instead of `body`.
+        rpc_message: A JSON-RPC message to send instead of `body`. Any JSON-RPC response to it counts
+            as a success, whatever its HTTP status.
+        scope: Scopes that the token needs beyond the default. A trailing ``?`` marks an optional one.
+        hold_seconds: How long the server may hold a long poll.
+        probe: A small request without effect, to tell a proxy's size limit from its downtime.
+
+    """
+
+    method: str
+    path: str
+    query: tuple[tuple[str, str], ...] = ()
+    body: Mapping[str, Any] | None = None
+    content: bytes | None = None
+    rpc_message: bytes | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    scope: str | None = None
+    hold_seconds: float = 0.0
+    stream: bool = False
+    probe: Request | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Response:
+    """A complete HTTP response. Header names are lower case, and times are monotonic seconds."""
+
+    status: int
+    headers: Mapping[str, str]
+    content: bytes = b""
+    sent_at: float = 0.0
+    received_at: float = 0.0
+
+    @property
+    def is_json_success(self) -> bool:
+        """Whether this is a 2xx with a JSON object, not an error, a redirect or a portal's page."""
+        return 200 <= self.status < 300 and self.content.lstrip().startswith(b"{")
+
+
+@dataclass(frozen=True, slots=True)
+class NoResponse:
+    """The reply to a `Send` whose connection failed."""
+
+    error: Unreachable
+
+
+@dataclass(frozen=True, slots=True)
+class SigningKey:
+    """A key for signing requests. Pass it to a client as `sign`.
+
+    Attributes:
+        key_id: The ID returned by ``POST /api/v1/agents/{agent_id}/signing-keys``.
+        sign: A function that returns the signature of its argument: Ed25519, ECDSA (r and s as
+            64 bytes), or RSA-PSS with SHA-512 and a 64-byte salt.
+
+    """
+
+    key_id: str
+    sign: Callable[[bytes], bytes] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Signer:
+    """The key for one request, and the server's current Unix time, which includes `clock_offset`."""
+
+    key: SigningKey
+    now: int
+    clock_offset: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Send:
+    """A step that sends an HTTP request. The reply is `Response` or `NoResponse`.
+
+    A `read_seconds` of None disables the read timeout.
+    """
+
+    method: str
+    url: str
+    headers: Mapping[str, str]
+    content: bytes | None
+    read_seconds: float | None
+    stream: bool = False
+    is_long_poll: bool = False
+    signer: Signer | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """A step that sleeps. The reply is None."""
+
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Authorize:
+    """A step whose reply is an access token for `scope`, other than the `rejected` token."""
+
+    scope: str | None
+    rejected: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class Sign:
+    """A step whose reply is a `Signer` with a key ID other than `rejected`."""
+
+    rejected: str | None
+
+
+Reply: TypeAlias = Response | NoResponse | Signer | str | None
+Exchange = Generator[Send | Pause | Authorize | Sign, Reply, T]
+
+
+def is_event_stream(status: int, headers: Mapping[str, str]) -> bool:
+    """Return whether a response opens a stream of server-sent events."""
+    return status == 200 and headers.get("content-type", "").startswith("text/event-stream")
+
+
+def get_connection_error(reply: Reply) -> Unreachable:
+    """Return the error in a reply to `Send` that is not a `Response`."""
+    if not isinstance(reply, NoResponse):
+        raise TypeError(f"The reply to Send must be Response or NoResponse, not {reply!r}.")
+    return reply.error
+
+
+def parse_json_body(response: Response) -> Any:
+    """Return the JSON body of a response. Raises UnexpectedResponse if it is not JSON."""
+    try:
+        return jsontext.loads(response.content)
+    except ValueError as error:
+        content_type = response.headers.get("content-type", "no content type")
+        raise UnexpectedResponse(
+            f"The response is not JSON (HTTP {response.status}, {content_type}). Check that the URL"
+            " is a Restante server."
+        ) from error

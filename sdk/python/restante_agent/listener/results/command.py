@@ -1,0 +1,47 @@
+"""The command of `listen --on-result`."""
+
+from __future__ import annotations
+
+import tempfile
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from restante_agent._internal import jsontext
+from restante_agent.listener.child_process import ChildProcess
+from restante_agent.listener.command_handler import CommandHandler
+from restante_agent.listener.environment import list_secret_values
+from restante_agent.types.claims import Ack, Release
+from restante_agent.worker.actions import Action, make_failure
+from restante_agent.worker.delivery import Delivery
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class ResultCommand(CommandHandler):
+    """A command that gets a result on stdin and in a file in `directory`. Its stdout is not used."""
+
+    directory: Path
+
+    def deliver(self, delivery: Delivery, text: str) -> Action:
+        """Run the command with a result, which is JSON text. An Ack has that result."""
+        result, value = jsontext.RawJson(text.encode()), jsontext.loads(text)
+        with tempfile.NamedTemporaryFile(dir=self.directory, suffix=".txt", delete=False) as file:
+            file.write((value if isinstance(value, str) else text).encode())
+        command = replace(
+            self,
+            environ={**self.environ, "RESTANTE_RESULT_FILE": file.name},
+            added_fields={"result": jsontext.loads_keeping_numbers(text)},
+            secrets=list_secret_values(self.environ),
+        )
+        try:
+            action = command(delivery)
+        finally:
+            Path(file.name).unlink(missing_ok=True)
+        if isinstance(action, Release) and (error := action.error):
+            # The sender reads the message, and the command's output can contain its token.
+            message = "The --on-result command failed. See the trace or the listener's log."
+            code, output = f"on_result_{error.code}", error.trace or error.message
+            return Release(error=make_failure(code, message, error.outcome, output))
+        return Ack(result) if isinstance(action, Ack) else action
+
+    def _read_result(self, delivery: Delivery, child: ChildProcess) -> Action:
+        return Ack()

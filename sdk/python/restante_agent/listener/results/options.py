@@ -1,0 +1,154 @@
+"""The options of `listen` that deliver a result or ask a person."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, fields
+from typing import Any, Self
+
+import click
+
+from restante_agent._internal.files import make_private_directory
+from restante_agent.cli.options import Connection
+from restante_agent.client import Client
+from restante_agent.errors import TRANSIENT_ERRORS
+from restante_agent.forges.api import warn_without_token
+from restante_agent.harnesses.options import HarnessOptions
+from restante_agent.listener.command_check import check_command
+from restante_agent.listener.processes import parse_command
+from restante_agent.listener.questions import MAX_WAIT_SECONDS, ApprovalInbox
+from restante_agent.listener.results.command import ResultCommand
+from restante_agent.listener.results.handler import ResultHandler
+from restante_agent.listener.results.store import ResultStore
+from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.worker.actions import Action
+from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.journal import check_state_directory, state_directory
+
+COMMAND_TIMEOUT_SECONDS = 10 * 60
+APPROVAL_TIMEOUT_SECONDS = 12 * 60 * 60
+CONFIRM_TIMEOUT_SECONDS = 7 * 24 * 60 * 60
+_DEFAULT_INBOX = "(default)"
+_OPTIONS = (
+    click.option(
+        "--on-result",
+        metavar="COMMAND",
+        help="Command that delivers each result, which is in the file $RESTANTE_RESULT_FILE. Exit "
+        "codes have the same effect as with --exec, but a retry uses the same result.",
+    ),
+    click.option(
+        "--confirm",
+        metavar="QUESTION",
+        help="Ask a person to accept, edit or decline each result before it is delivered.",
+    ),
+    click.option(
+        "--approvals",
+        metavar="[INBOX]",
+        is_flag=False,
+        flag_value=_DEFAULT_INBOX,
+        help="Ask a person when Claude Code needs permission, instead of denying it. These questions "
+        "and those of --confirm go to INBOX, or else to the member who approved the login.",
+    ),
+    click.option(
+        "--approval-timeout",
+        type=click.IntRange(1, 4 * CONFIRM_TIMEOUT_SECONDS),
+        metavar="SECONDS",
+        help="How long a person has to answer. Default: 12 hours for a tool call, and 7 days for "
+        "--confirm.",
+    ),
+)
+
+
+def result_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that `ResultOptions.take` reads."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+@dataclass(frozen=True, slots=True)
+class ResultOptions:
+    """The values of these options, and the harness that they apply to."""
+
+    harness: HarnessOptions | None
+    on_result: str | None
+    confirm: str | None
+    approvals: str | None
+    approval_timeout: int | None
+
+    @classmethod
+    def take(cls, options: dict[str, Any], harness: HarnessOptions | None) -> Self:
+        """Remove these options from a command's arguments."""
+        return cls(harness, *(options.pop(field.name) for field in fields(cls)[1:]))
+
+    def __post_init__(self) -> None:
+        if self.on_result is not None:
+            check_command(parse_command(self.on_result, "--on-result"), "--on-result")
+        if self.confirm is not None and (not self.confirm.strip() or self.confirm.startswith("--")):
+            raise click.UsageError('--confirm needs a question, as in --confirm "Post this?".')
+        if self.approval_timeout and self.approvals is None and not self.confirm:
+            raise click.UsageError("--approval-timeout needs --approvals or --confirm.")
+        if self.approves_tools and (self.approval_timeout or 0) > MAX_WAIT_SECONDS:
+            raise click.UsageError(
+                f"A tool call can wait at most {MAX_WAIT_SECONDS} seconds. Lower --approval-timeout."
+            )
+        names_inbox = self.confirm and self.approvals != _DEFAULT_INBOX
+        if self.approvals is None or self.approves_tools or names_inbox:
+            return
+        if self.confirm:
+            raise click.UsageError("--approvals has no effect here. Name an inbox, or remove it.")
+        if self.harness and self.harness.harness == "claude":
+            raise click.UsageError("--approvals needs tools to approve, as in --tools Read,Edit.")
+        raise click.UsageError(
+            "--approvals needs --harness claude or --confirm, because only Claude Code can ask for"
+            " permission."
+        )
+
+    @property
+    def approves_tools(self) -> bool:
+        return self.approvals is not None and self.harness is not None and self.harness.can_ask
+
+    def find_tool_inbox(self, client: Client) -> ApprovalInbox | None:
+        return self._find_inbox(client, APPROVAL_TIMEOUT_SECONDS) if self.approves_tools else None
+
+    def build_handler(
+        self,
+        handler: Callable[[Delivery], Action],
+        connection: Connection,
+        client: Client,
+        *,
+        environ: Mapping[str, str],
+        delay_seconds: float,
+        timeout_seconds: float | None,
+        wait_socket: WaitSocket,
+    ) -> ResultHandler:
+        """Return a handler that delivers the results of `handler`, or raise ConfigurationError."""
+        state = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
+        directory, command = state.resolve() / "results", None
+        with check_state_directory(state):
+            make_private_directory(state)
+            make_private_directory(directory)
+        if self.on_result == "restante-agent github-comment":
+            warn_without_token(environ)
+        if self.on_result:
+            command = ResultCommand(
+                parse_command(self.on_result),
+                environ,
+                delay_seconds,
+                timeout_seconds or COMMAND_TIMEOUT_SECONDS,
+                fenced=False,
+                wait_socket=wait_socket,
+                directory=directory,
+            )
+        inbox = self._find_inbox(client, CONFIRM_TIMEOUT_SECONDS) if self.confirm else None
+        store = ResultStore(directory, client)
+        return ResultHandler(handler, client, store, self.confirm, inbox, command)
+
+    def _find_inbox(self, client: Client, default_seconds: int) -> ApprovalInbox:
+        name = None if self.approvals == _DEFAULT_INBOX else self.approvals
+        inbox = ApprovalInbox(client, name, self.approval_timeout or default_seconds)
+        # A service can start before the network does. Each run checks again.
+        with suppress(*TRANSIENT_ERRORS):
+            inbox.find()
+        return inbox

@@ -1,0 +1,72 @@
+"""Register, list and remove callbacks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from restante_agent._internal.http import Request
+from restante_agent.errors import NotFound
+from restante_agent.resources.base import Call, CallBuilder, build_parser, list_all
+from restante_agent.resources.requests import (
+    build_body,
+    build_create,
+    build_get,
+    list_names,
+    quote_segment,
+)
+from restante_agent.types.callbacks import Callback, RemovedCallback
+
+
+class CallbackCalls(CallBuilder):
+    """The calls for callbacks."""
+
+    def register_callback(
+        self,
+        url: str,
+        secret: str,
+        *,
+        projects: Sequence[str],
+        mode: str = "deliver",
+        max_in_flight: int | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[Callback]:
+        """Register a callback. It receives events after a tenant admin has approved it.
+
+        Args:
+            url: The HTTPS URL. It must already be running, because the server sends a challenge.
+            secret: The signing secret, of at least 32 bytes.
+            projects: The projects to cover. The agent needs the callback scope in each.
+            mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
+            max_in_flight: The maximum number of deliveries in progress at once.
+            idempotency_key: A repeat with the same key returns the first callback.
+
+        Raises:
+            ApiError: The URL is not allowed, or the endpoint failed the challenge.
+
+        """
+        slugs = list_names(projects)
+        body = build_body(
+            url=url, secret=secret, mode=mode, projects=slugs, max_in_flight=max_in_flight
+        )
+        request = build_create(self._path("callbacks"), body, idempotency_key)
+        return Call(_with_callback_scope(request, *slugs), build_parser(Callback))
+
+    def callbacks(self, *, project: str) -> Call[tuple[Callback, ...]]:
+        """Return the agent's callbacks. `project` is any in which it has the callback scope."""
+        request = _with_callback_scope(build_get(self._path("callbacks")), project)
+        return list_all(request, "callbacks", Callback)
+
+    def remove_callback(self, callback_id: str, *, project: str) -> Call[RemovedCallback]:
+        """Remove a callback, or raise NotFound. `project` is as for `callbacks`."""
+        path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
+        removed = RemovedCallback(callback_id=callback_id)
+        return Call(
+            _with_callback_scope(Request(method="DELETE", path=path), project),
+            build_parser(RemovedCallback),
+            recover=lambda error: removed if isinstance(error, NotFound) else None,
+        )
+
+
+def _with_callback_scope(request: Request, *projects: str) -> Request:
+    return replace(request, scope=" ".join(f"agent:{project}:callback" for project in projects))

@@ -1,0 +1,111 @@
+"""Read an inbox without claiming its events."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from restante_agent._internal.http import Request
+from restante_agent.resources.base import Call, CallBuilder, build_parser
+from restante_agent.resources.requests import build_get, build_post, build_query, quote_segment
+from restante_agent.types.inbox import CommitResult, EventDetail, Page, State, Stats
+
+
+class InboxCalls(CallBuilder):
+    """The calls for reading an inbox."""
+
+    def read(
+        self,
+        after_cursor: int | None = None,
+        *,
+        limit: int | None = None,
+        projects: Sequence[str] | None = None,
+        status: str | None = None,
+        wait_seconds: int | None = None,
+        epoch: str | None = None,
+    ) -> Call[Page]:
+        """Return a page of events in sequence order, without claiming them.
+
+        Args:
+            after_cursor: The `next_cursor` of the previous page. None starts at the oldest event.
+            limit: The maximum number of events.
+            projects: Return only events of these projects.
+            status: Return only events in this state. ``"open"`` selects all non-final states.
+            wait_seconds: Wait up to this long (at most 30) for an event.
+            epoch: The `epoch` of the previous page, to detect a restored server.
+
+        Raises:
+            CursorGone: The cursor or the epoch is no longer valid.
+
+        """
+        query = build_query(
+            wait_seconds=wait_seconds,
+            after_cursor=after_cursor,
+            limit=limit,
+            projects=projects,
+            status=status,
+            epoch=epoch,
+        )
+        request = Request(
+            method="GET", path=self._path("inbox"), query=query, hold_seconds=wait_seconds or 0.0
+        )
+        return Call(request, build_parser(Page, etag=lambda response: response.headers.get("etag")))
+
+    def read_if_changed(
+        self,
+        etag: str,
+        after_cursor: int | None = None,
+        *,
+        limit: int | None = None,
+        projects: Sequence[str] | None = None,
+        status: str | None = None,
+        wait_seconds: int | None = None,
+        epoch: str | None = None,
+    ) -> Call[Page | None]:
+        """Return a page like `read`, or None if the page still has this `etag`."""
+        call = self.read(
+            after_cursor,
+            limit=limit,
+            projects=projects,
+            status=status,
+            wait_seconds=wait_seconds,
+            epoch=epoch,
+        )
+        request = replace(call.request, headers={"if-none-match": etag})
+        return Call(
+            request, lambda response: None if response.status == 304 else call.parse(response)
+        )
+
+    def commit(self, through_cursor: int, *, epoch: str | None = None) -> Call[CommitResult]:
+        """Complete up to 1,000 pending, never claimed events at or below `through_cursor`."""
+        request = build_post(self._path("inbox/commit"), through_cursor=through_cursor, epoch=epoch)
+        return Call(request, build_parser(CommitResult))
+
+    def event(self, event_id: str) -> Call[EventDetail]:
+        """Return an event with its result, last error and history. Raises NotFound."""
+        path = self._path(f"inbox/{quote_segment(event_id, 'event_id')}")
+        return Call(build_get(path), build_parser(EventDetail))
+
+    def stats(
+        self, *, projects: Sequence[str] | None = None, last_claim: bool = False
+    ) -> Call[Stats]:
+        """Return the inbox's counts, optionally only for `projects`.
+
+        With `last_claim`, the result also has `last_claimed_at`.
+        """
+        flag = "true" if last_claim else None
+        request = build_get(self._path("inbox/stats"), projects=projects, last_claim=flag)
+        return Call(request, build_parser(Stats))
+
+    def state(
+        self, url: str | None = None, *, limit: int | None = None, page_token: str | None = None
+    ) -> Call[State]:
+        """Return a page of the snapshot to resume from. `url` is `CursorGone.state_url`."""
+        path = self._session.to_local_path(url) if url else self._path("state")
+        return Call(build_get(path, limit=limit, page_token=page_token), build_parser(State))
+
+    def subscribe(self, *, after_cursor: int | None = None) -> Request:
+        """Return the request that opens the notification stream."""
+        headers = {"accept": "text/event-stream", "cache-control": "no-store"}
+        request = build_get(self._path("subscribe"), after_cursor=after_cursor)
+        return replace(request, headers=headers, stream=True)

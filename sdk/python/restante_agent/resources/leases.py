@@ -1,0 +1,455 @@
+"""Claim events, and renew or settle their leases."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from restante_agent._internal.handler_context import get_handler_context
+from restante_agent._internal.http import Request, Response, parse_json_body
+from restante_agent._internal.jsontext import loads_keeping_numbers, to_json_value
+from restante_agent.errors import ApiError, StaleClaim, UnexpectedResponse, build_api_error
+from restante_agent.resources.base import Call, CallBuilder, build_parser, is_replayed
+from restante_agent.resources.publishing import (
+    fill_in_cause,
+    fill_in_project,
+    get_turn_scope,
+    lacks_project,
+)
+from restante_agent.resources.requests import (
+    build_body,
+    build_get,
+    build_post,
+    generate_key,
+    quote_segment,
+)
+from restante_agent.types.claims import (
+    Ack,
+    AckResult,
+    ActiveClaims,
+    Ask,
+    Claim,
+    Failure,
+    Reject,
+    RejectResult,
+    Release,
+    ReleaseAllResult,
+    ReleaseResult,
+    Renew,
+    RenewResult,
+    RunReport,
+    Settlement,
+    SettleResult,
+)
+from restante_agent.types.decoding import decode
+from restante_agent.types.memory import MemoryWrite
+from restante_agent.types.publication_forms import (
+    PublicationLike,
+    to_publications,
+    to_question,
+)
+from restante_agent.types.turns import TurnResult
+
+T = TypeVar("T")
+
+ASK_SCOPE = "granted"
+_OPERATIONS = {Ack: "ack", Release: "release", Ask: "release", Reject: "reject", Renew: "renew"}
+
+
+class LeaseCalls(CallBuilder):
+    """The calls for leases."""
+
+    def claim(
+        self,
+        *,
+        limit: int = 10,
+        prefetch: int = 0,
+        probe: bool = False,
+        lease_seconds: int | None = None,
+        consumer: str | None = None,
+        claim_id: str | None = None,
+        resumable: bool = False,
+        projects: Sequence[str] | None = None,
+        wait_seconds: int | None = None,
+        after_cursor: int | None = None,
+        epoch: str | None = None,
+        settlements: Sequence[Settlement] = (),
+    ) -> Call[Claim]:
+        """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
+
+        Args:
+            limit: The maximum number of events to start at once.
+            prefetch: How many more events the server may add, if they can safely wait behind those.
+            probe: Prefer the events that were claimed least recently, as workers do in an outage.
+            lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
+            consumer: The name that holds the leases, for `claims` and `release_all`.
+            claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
+            resumable: Promise to call `resume` if a lease expires, so that the sender is not told
+                of a quarantine that may not last.
+            projects: Claim only events of these projects.
+            wait_seconds: Wait up to this long (at most 30) for an event.
+            after_cursor: A cursor to validate. It does not filter events.
+            epoch: An epoch to validate.
+            settlements: Applied before the claim, as by `settle`. Check the claim's `results`.
+
+        Raises:
+            CursorGone: The cursor or the epoch is no longer valid.
+
+        """
+        body = build_body(
+            limit=limit,
+            prefetch=prefetch or None,
+            probe=probe or None,
+            lease_seconds=lease_seconds,
+            consumer=consumer,
+            claim_id=claim_id or generate_key(),
+            resumable=resumable or None,
+            projects=None if projects is None else list(projects),
+            wait_seconds=wait_seconds,
+            after_cursor=after_cursor,
+            epoch=epoch,
+            **_group_by_operation(settlements),
+        )
+        path, hold_seconds = self._path("inbox/claim"), wait_seconds or 0.0
+
+        def get_lease_start(response: Response) -> float:
+            # A long poll claims just before it responds. The end of the wait bounds that time,
+            # because the response may be read much later, after a suspend.
+            return min(response.received_at, response.sent_at + hold_seconds)
+
+        scope = _get_ask_scope(item.action for item in settlements)
+        request = Request(
+            method="POST", path=path, body=body, hold_seconds=hold_seconds, scope=scope
+        )
+        parse_claim = build_parser(Claim, sent_at=get_lease_start, results=lambda _: ())
+
+        def parse(response: Response) -> Claim:
+            claim = _keep_answers_exact(parse_claim(response), response)
+            return replace(claim, results=decode_results(claim.raw.get("results") or []))
+
+        return Call(request, parse)
+
+    def resume(
+        self,
+        claim_id: str,
+        held: Mapping[str, int] | None = None,
+        *,
+        running: Sequence[str] = (),
+        failed: Mapping[str, Failure] | None = None,
+        consumer: str | None = None,
+        lease_seconds: int | None = None,
+    ) -> Call[Claim]:
+        """Get back the attempts and the leases of a claim whose leases have expired.
+
+        Repeating the call is safe. It claims no new events.
+
+        Args:
+            claim_id: The ID of the earlier claim.
+            held: The generation of each event that you still work on, by event ID.
+            running: The IDs of the events whose handlers may still fail. If one gets no lease, call
+                this again when its handler has ended. Until then, its attempt stays used.
+            failed: The error of each run that has failed, by event ID. It uses its attempt.
+            consumer: The consumer of the earlier claim.
+            lease_seconds: The length of the new leases.
+
+        Returns:
+            The claim's live leases, with their new generations. Stop working on any other event.
+
+        """
+        events = [{"event_id": id_, "claim_generation": n} for id_, n in (held or {}).items()]
+        errors = [{"event_id": id_, "error": _encode_error(e)} for id_, e in (failed or {}).items()]
+        runs = build_body(running=list(running) or None, failed=errors or None)
+        request = build_post(
+            self._path("inbox/claim"),
+            resume={"claim_id": claim_id, "events": events, **runs},
+            consumer=consumer,
+            lease_seconds=lease_seconds,
+        )
+        return Call(request, build_parser(Claim, sent_at=_get_sent_at))
+
+    def claims(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
+        """Return all active leases with their payloads, or only those of `consumer`."""
+        path, parse_page = (
+            self._path("inbox/claims"),
+            build_parser(ActiveClaims, sent_at=_get_sent_at),
+        )
+
+        def page_after(earlier: ActiveClaims | None) -> Call[ActiveClaims]:
+            def parse(response: Response) -> ActiveClaims:
+                page = parse_page(response)
+                if earlier is None:
+                    return page
+                raw = {**page.raw, "events": [*earlier.raw["events"], *page.raw["events"]]}
+                return replace(earlier, events=earlier.events + page.events, raw=raw)
+
+            token = earlier.raw["next_page_token"] if earlier else None
+            return Call(
+                build_get(path, consumer=consumer, page_token=token),
+                parse,
+                next_page=lambda held: (
+                    page_after(held) if held.raw.get("next_page_token") else None
+                ),
+            )
+
+        return page_after(None)
+
+    def release_all(self, *, consumer: str) -> Call[ReleaseAllResult]:
+        """Release all events that `consumer` holds, without counting the attempts."""
+        request = build_post(self._path("inbox/release"), consumer=consumer)
+        return Call(request, build_parser(ReleaseAllResult))
+
+    def ack(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        result: Any = None,
+        run: RunReport | None = None,
+    ) -> Call[AckResult]:
+        """Complete an event. Repeating the call is safe and returns the first outcome.
+
+        `result` is any JSON value, dataclass or Pydantic model. None means no result.
+
+        Raises:
+            ValueError: The result cannot be serialized. Nothing was sent.
+            PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(event_id, claim_generation, Ack(result), run)
+        return Call(request, build_parser(AckResult))
+
+    def release(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        delay_seconds: float | None = None,
+        error: Failure | None = None,
+        outage: str | None = None,
+        ask: PublicationLike | None = None,
+        run: RunReport | None = None,
+    ) -> Call[ReleaseResult]:
+        """Return an event to the inbox (nack), claimable again after `delay_seconds`.
+
+        The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
+        pass the reason as `outage` instead (at most 500 characters). The console shows it.
+
+        `ask` is a publication to one recipient. The event then waits for its answer, as with `Ask`.
+        If the question cannot be published, this raises the errors of `publish` and keeps the lease.
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        release = Release(delay_seconds, error, outage, None if ask is None else to_question(ask))
+        request = self._lease_request(event_id, claim_generation, release, run)
+        recover = _recover_if_stale("released", ReleaseResult(status="pending"))
+        return Call(request, build_parser(ReleaseResult), recover)
+
+    def reject(
+        self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
+    ) -> Call[RejectResult]:
+        """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
+        request = self._lease_request(event_id, claim_generation, Reject(reason), run)
+        recover = _recover_if_stale("quarantined", RejectResult())
+        return Call(request, build_parser(RejectResult), recover)
+
+    def renew(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        lease_seconds: int | None = None,
+        progress: Mapping[str, Any] | None = None,
+        run: RunReport | None = None,
+    ) -> Call[RenewResult]:
+        """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        request = self._lease_request(
+            event_id, claim_generation, Renew(lease_seconds, progress), run
+        )
+        return Call(request, build_parser(RenewResult, sent_at=_get_sent_at))
+
+    def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
+        """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
+        request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
+        scope = _get_ask_scope(item.action for item in settlements)
+        return Call(replace(request, scope=scope), _parse_settled)
+
+    def turn(
+        self,
+        settlements: Sequence[Settlement] = (),
+        *,
+        memory: Sequence[MemoryWrite] = (),
+        publish: Sequence[PublicationLike] = (),
+        projects: Sequence[str] = (),
+        idempotency_key: str | None = None,
+    ) -> Call[TurnResult]:
+        """Settle events, write memory and publish in one transaction.
+
+        Args:
+            settlements: The acks, releases and rejects.
+            memory: The memory writes.
+            publish: The messages to publish.
+            projects: The projects of the settled events, to request a token with their scopes.
+            idempotency_key: A repeat with the same key returns the first response.
+
+        Raises:
+            TurnConflict: The server rejected a part, and applied nothing.
+
+        """
+        body = _group_by_operation(settlements)
+        publications = fill_in_cause(to_publications(publish), get_handler_context().causation_id)
+        if memory:
+            body["memory"] = [write.as_json() for write in memory]
+        if publications:
+            body["publish"] = [publication.as_json() for publication in publications]
+        request = Request(
+            method="POST",
+            path=self._path("inbox/turn"),
+            body=body,
+            headers={"idempotency-key": idempotency_key or generate_key()},
+            scope=_get_ask_scope(item.action for item in settlements)
+            or get_turn_scope(memory, publications, projects),
+            probe=self._probe_request(),
+        )
+
+        def in_project(project: str) -> Call[TurnResult]:
+            return self.turn(
+                settlements,
+                memory=memory,
+                publish=fill_in_project(publications, project),
+                projects=projects,
+                idempotency_key=idempotency_key,
+            )
+
+        parse = build_parser(TurnResult, replayed=is_replayed)
+        return Call(
+            request,
+            parse,
+            in_project=in_project if lacks_project(publications) else None,
+            publications=publications,
+        )
+
+    def _probe_request(self) -> Request:
+        """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
+        return build_post(self._path("inbox/settle"))
+
+    def _lease_request(
+        self,
+        event_id: str,
+        generation: int,
+        action: Ack | Release | Reject | Renew,
+        run: RunReport | None,
+    ) -> Request:
+        path = self._path(
+            f"inbox/{quote_segment(event_id, 'event_id')}/{_OPERATIONS[type(action)]}"
+        )
+        probe = self._probe_request() if isinstance(action, Ack) else None
+        return Request(
+            method="POST",
+            path=path,
+            body=_encode_action(generation, action, run),
+            probe=probe,
+            scope=_get_ask_scope([action]),
+        )
+
+
+def _get_ask_scope(actions: Iterable[object]) -> str | None:
+    """Return the scope to request if a release asks. Only the server knows its event's project."""
+    return ASK_SCOPE if any(isinstance(a, Release) and a.ask for a in actions) else None
+
+
+def _keep_answers_exact(claim: Claim, response: Response) -> Claim:
+    """Return the claim, with the numbers in each `Answer.raw` as they were written."""
+    if not any(event.answer for event in claim.events):
+        return claim
+    exact = loads_keeping_numbers(response.content)["events"]
+    events = (
+        replace(event, answer=event.answer and replace(event.answer, raw=fields["answer"]))
+        for event, fields in zip(claim.events, exact, strict=True)
+    )
+    return replace(claim, events=tuple(events))
+
+
+def _encode_action(
+    generation: int, action: Ack | Release | Reject | Renew, run: RunReport | None
+) -> dict[str, Any]:
+    match action:
+        case Ack():
+            fields = build_body(result=to_json_value(action.result, "result"))
+        case Release():
+            fields = build_body(delay_seconds=action.delay_seconds)
+            if action.outage is not None:
+                fields["outage"] = {"reason": action.outage}
+            if action.ask:
+                fields["ask"] = build_body(**action.ask.as_json())
+            if action.error:
+                fields["error"] = _encode_error(action.error)
+        case Reject():
+            fields = build_body(reason=action.reason)
+        case Renew():
+            fields = build_body(lease_seconds=action.lease_seconds, progress=action.progress)
+    if run is not None:
+        fields["run"] = run.as_json()
+    return {"claim_generation": generation, **fields}
+
+
+def _encode_error(error: Failure) -> dict[str, Any]:
+    return build_body(
+        code=error.code,
+        message=error.message,
+        outcome=str(error.outcome),
+        trace=error.trace,
+        reference=error.reference,
+    )
+
+
+def _group_by_operation(settlements: Sequence[object]) -> dict[str, Any]:
+    groups: dict[str, Any] = {}
+    for item in settlements:
+        if not isinstance(item, Settlement) or type(item.action) not in _OPERATIONS:
+            raise TypeError(
+                f"{item!r:.200} is not a valid settlement. Write"
+                " Settlement(event_id, claim_generation, Ack()), or use a Release, Reject or Renew."
+            )
+        fields = {"event_id": item.event_id}
+        fields |= _encode_action(item.claim_generation, item.action, item.run)
+        groups.setdefault(_OPERATIONS[type(item.action)], []).append(fields)
+    return groups
+
+
+def _parse_settled(response: Response) -> tuple[SettleResult, ...]:
+    body = parse_json_body(response)
+    return decode_results(body.get("results") if isinstance(body, dict) else None)
+
+
+def decode_results(items: object) -> tuple[SettleResult, ...]:
+    """Decode the `results` of a batch of settlements, with each problem as an exception."""
+    if not isinstance(items, list):
+        raise UnexpectedResponse("The response has no 'results' list.")
+    results = []
+    for item in items:
+        result = decode(SettleResult, item)
+        if isinstance(problem := item.get("problem"), dict):
+            error = build_api_error(problem, status=int(problem.get("status") or 409))
+            result = replace(result, status=None, error=error)
+        results.append(result)
+    return tuple(results)
+
+
+def _recover_if_stale(reason: str, result: T) -> Callable[[ApiError], T | None]:
+    # Only the lease holder can end a lease for this reason, so the earlier attempt succeeded.
+    return lambda error: (
+        result if isinstance(error, StaleClaim) and error.reason == reason else None
+    )
+
+
+def _get_sent_at(response: Response) -> float:
+    return response.sent_at

@@ -1,0 +1,124 @@
+"""Read and write an agent's memory."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from restante_agent._internal.http import Request
+from restante_agent.resources.base import Call, CallBuilder, build_parser
+from restante_agent.resources.requests import build_get, quote_segment
+from restante_agent.types.memory import MemoryChanges, MemoryEntry
+
+
+class MemoryCalls(CallBuilder):
+    """The calls for memory."""
+
+    def memory_get(self, project: str, key: str) -> Call[MemoryEntry]:
+        """Return an entry of the agent's own memory. Raises NotFound if the key does not exist."""
+        return Call(build_get(self._memory_path(None, project, key)), build_parser(MemoryEntry))
+
+    def memory_put(
+        self,
+        project: str,
+        key: str,
+        value: Any,
+        *,
+        if_version: int | None = None,
+        agent_id: str | None = None,
+        notify: bool = False,
+    ) -> Call[MemoryEntry]:
+        """Set a memory key and return the new entry.
+
+        Args:
+            project: The project that the key belongs to.
+            key: The key.
+            value: Any JSON value. None stores null and does not delete the key.
+            if_version: Write only if the key is at this version. 0 means that it must not exist.
+            agent_id: The name or ID of another agent to write to, with the ``peer_memory`` grant.
+            notify: Send the agent an event, even for a write to its own memory.
+
+        Raises:
+            VersionConflict: The key is at another version. After a retry, that may be your write.
+
+        """
+        return self._write_memory(
+            "PUT", project, key, {"value": value}, if_version, agent_id, notify=notify
+        )
+
+    def memory_patch(
+        self,
+        project: str,
+        key: str,
+        merge: Mapping[str, Any],
+        *,
+        if_version: int | None = None,
+        agent_id: str | None = None,
+        notify: bool = False,
+    ) -> Call[MemoryEntry]:
+        """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory_put`."""
+        return self._write_memory(
+            "PATCH", project, key, {"merge": merge}, if_version, agent_id, notify=notify
+        )
+
+    def memory_delete(
+        self,
+        project: str,
+        key: str,
+        *,
+        if_version: int | None = None,
+        agent_id: str | None = None,
+        notify: bool = False,
+    ) -> Call[MemoryEntry]:
+        """Delete a key, or raise NotFound. The options are those of `memory_put`."""
+        return self._write_memory("DELETE", project, key, None, if_version, agent_id, notify=notify)
+
+    def memory_list(
+        self,
+        after_revision: int | None = None,
+        *,
+        limit: int | None = None,
+        projects: Sequence[str] | None = None,
+    ) -> Call[MemoryChanges]:
+        """Return a page of the keys that changed after a revision, including deleted keys.
+
+        Raises:
+            RevisionGone: The revision is too old. Fetch the state again.
+
+        """
+        path = self._path("memory")
+        request = build_get(path, after_revision=after_revision, limit=limit, projects=projects)
+        return Call(request, build_parser(MemoryChanges))
+
+    def _memory_path(self, agent_id: str | None, project: str, key: str) -> str:
+        return self._path(
+            f"memory/{quote_segment(project, 'project')}/{quote_segment(key, 'key')}", agent_id
+        )
+
+    def _write_memory(
+        self,
+        method: str,
+        project: str,
+        key: str,
+        body: Mapping[str, Any] | None,
+        if_version: int | None,
+        agent_id: str | None,
+        *,
+        notify: bool,
+    ) -> Call[MemoryEntry]:
+        headers: dict[str, str] = {}
+        if if_version is not None:
+            headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}
+        owner = agent_id or self._session.agent_id
+        is_own = owner in ("me", self._session.credentials.principal_id)
+        # The response has the value only if the token may read it.
+        own_scope = f"agent:{project}:memory agent:{project}:read?"
+        request = Request(
+            method=method,
+            path=self._memory_path(agent_id, project, key),
+            query=(("notify", "true"),) if notify else (),
+            body=body,
+            headers=headers,
+            scope=own_scope if is_own else f"agent:{project}:peer_memory",
+        )
+        return Call(request, build_parser(MemoryEntry))

@@ -1,0 +1,214 @@
+"""Publish and cancel events, read their receipts, and list recipients."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from restante_agent._internal.handler_context import get_handler_context
+from restante_agent.resources.base import (
+    Call,
+    CallBuilder,
+    build_parser,
+    is_replayed,
+    list_all,
+    with_publish_scope,
+)
+from restante_agent.resources.requests import (
+    build_create,
+    build_get,
+    build_outcome_poll,
+    build_post,
+    generate_key,
+    get_publish_scope,
+    quote_segment,
+)
+from restante_agent.types.memory import MemoryWrite
+from restante_agent.types.publication_forms import (
+    PublicationLike,
+    build_publication,
+    to_publication,
+    to_publications,
+)
+from restante_agent.types.publishing import (
+    CancelResult,
+    DirectoryEntry,
+    Publication,
+    PublishResult,
+    Receipt,
+    ReceiptPage,
+)
+
+EVENTS_PATH = "/api/v1/events"
+
+
+class PublishingCalls(CallBuilder):
+    """The calls for publishing."""
+
+    def publish(
+        self,
+        /,
+        to: str | Sequence[str] | PublicationLike | None = None,
+        payload: object = None,
+        *,
+        idempotency_key: str | None = None,
+        **fields: Any,
+    ) -> Call[PublishResult]:
+        """Publish a message to all its recipients or to none, and return the new events.
+
+        >>> client.publish("reviewer", {"text": "Hello"}, type="greeting").event_id
+
+        Args:
+            to: The names or IDs of the recipients, or a whole `Publication` or a dict of its fields.
+            payload: A JSON object, dataclass or Pydantic model.
+            idempotency_key: At most 128 characters. Derive it from your own operation, so that a
+                repeat after a crash publishes only once. The default is a random key.
+            **fields: Other fields of `Publication`. With a separate `payload`, the default `type`
+                is the payload's ``type`` field, or else ``message``.
+
+        Raises:
+            ConfigurationError: The project is missing, and the client has no default project.
+            RecipientRefused: A recipient is unknown or not in the project.
+            InboxFull: A recipient's inbox is at its limit.
+            IdempotencyKeyReused: The key was already used with a different message.
+
+        """
+        return _publish(EVENTS_PATH, build_publication(to, payload, fields), idempotency_key)
+
+    def publish_many(
+        self, publications: Sequence[PublicationLike], *, idempotency_key: str | None = None
+    ) -> Call[PublishResult]:
+        """Publish several messages like `publish`, in order and in one transaction."""
+        return _publish(EVENTS_PATH, to_publications(publications), idempotency_key)
+
+    def publish_to(
+        self, agent_id: str, publication: PublicationLike, *, idempotency_key: str | None = None
+    ) -> Call[PublishResult]:
+        """Publish like `publish`, to one agent by name or ID. Leave `publication.recipients` empty."""
+        path = self._path("events", agent_id)
+        return _publish(path, to_publication(publication), idempotency_key)
+
+    def receipt(
+        self, event_id: str, *, wait_seconds: int | None = None, project: str | None = None
+    ) -> Call[Receipt]:
+        """Return the status and result of an event that this client published. Raises NotFound.
+
+        Args:
+            event_id: The event's ID.
+            wait_seconds: Wait up to this long (at most 30) for the event to be completed,
+                quarantined, cancelled or expired.
+            project: The event's project. Only an agent without the read scope needs it.
+
+        """
+        path = f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}"
+        return Call(build_outcome_poll(path, wait_seconds, project), build_parser(Receipt))
+
+    def receipts(
+        self,
+        *,
+        correlation_id: str | None = None,
+        recipient: str | None = None,
+        limit: int | None = None,
+        page_token: str | None = None,
+    ) -> Call[ReceiptPage]:
+        """Return a page of this client's receipts, selected by correlation ID or by recipient."""
+        request = build_get(
+            EVENTS_PATH,
+            correlation_id=correlation_id,
+            recipient=recipient,
+            limit=limit,
+            page_token=page_token,
+        )
+        return Call(request, build_parser(ReceiptPage))
+
+    def cancel(
+        self, event_id: str, *, reason: str, project: str | None = None
+    ) -> Call[CancelResult]:
+        """Cancel an event that this client published. An agent passes `project` to get the scope.
+
+        Raises:
+            EventFinal: The event is already in a final state.
+
+        """
+        request = build_post(
+            f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}/cancel", reason=reason
+        )
+        scope = get_publish_scope(project)
+        return Call(replace(request, scope=scope), build_parser(CancelResult))
+
+    def agents(
+        self, *, project: str | None = None, capability: str | None = None
+    ) -> Call[tuple[DirectoryEntry, ...]]:
+        """Return the agents that this client may publish to, from all pages of the directory.
+
+        Args:
+            project: Return only agents of this project.
+            capability: Return only agents that have this capability.
+
+        """
+        request = build_get("/api/v1/agents", project=project, capability=capability)
+        return with_publish_scope(list_all(request, "agents", DirectoryEntry), project)
+
+
+def get_turn_scope(
+    memory: Sequence[MemoryWrite], publish: Sequence[Publication], projects: Sequence[str]
+) -> str | None:
+    """Return the scopes for all parts of a turn, or None if the default token is enough."""
+    if not memory and not publish:
+        return None
+    scopes = {f"agent:{project}:claim" for project in projects}
+    scopes |= {f"agent:{write.project}:memory" for write in memory}
+    scopes |= {f"agent:{publication.project}:publish" for publication in publish}
+    return " ".join(sorted(scopes))
+
+
+def _publish(
+    path: str, content: Publication | Sequence[Publication], key: str | None
+) -> Call[PublishResult]:
+    cause, header_key = get_handler_context().causation_id, key or generate_key()
+    is_single = isinstance(content, Publication)
+    publications = [content] if isinstance(content, Publication) else content
+    if key and cause and is_single:
+        (item,) = publications
+        if item.causation_id is None and item.idempotency_key is None:
+            # The header's key compares the whole body. The field ignores `causation_id`, so the
+            # handlers of two events can still publish the same message only once.
+            publications, header_key = [replace(item, idempotency_key=key)], generate_key()
+    publications = fill_in_cause(publications, cause)
+    parse = build_parser(
+        PublishResult, replayed=is_replayed, idempotency_key=lambda _: key or header_key
+    )
+
+    def build(items: Sequence[Publication]) -> Call[PublishResult]:
+        events = [item.as_json() for item in items]
+        request = build_create(path, events[0] if is_single else {"events": events}, header_key)
+        return Call(replace(request, scope=get_turn_scope((), items, ())), parse)
+
+    call = build(publications)
+    if not lacks_project(publications):
+        return call
+    return replace(
+        call,
+        in_project=lambda project: build(fill_in_project(publications, project)),
+        publications=publications,
+    )
+
+
+def fill_in_project(publications: Sequence[Publication], project: str) -> list[Publication]:
+    """Return the publications, with `project` set on those that name none."""
+    return [
+        replace(item, project=project) if item.project is None else item for item in publications
+    ]
+
+
+def fill_in_cause(publications: Sequence[Publication], event_id: str | None) -> list[Publication]:
+    """Return the publications, with `causation_id` set to `event_id` on those that have none."""
+    return [
+        replace(item, causation_id=event_id) if event_id and item.causation_id is None else item
+        for item in publications
+    ]
+
+
+def lacks_project(publications: Sequence[Publication]) -> bool:
+    return any(publication.project is None for publication in publications)

@@ -1,0 +1,115 @@
+"""Manage rooms, and write and read their posts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from restante_agent._internal.handler_context import get_handler_context
+from restante_agent._internal.http import Request
+from restante_agent.resources.base import (
+    Call,
+    CallBuilder,
+    build_parser,
+    list_all,
+    with_project,
+    with_publish_scope,
+)
+from restante_agent.resources.requests import (
+    build_body,
+    build_create,
+    build_get,
+    list_names,
+    quote_segment,
+)
+from restante_agent.types.rooms import Post, PostPage, Room
+
+ROOMS_PATH = "/api/v1/rooms"
+
+
+class RoomCalls(CallBuilder):
+    """The calls for rooms."""
+
+    def create_room(
+        self,
+        name: str,
+        members: Sequence[str] = (),
+        *,
+        project: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[Room]:
+        """Create a room. `members` are names or IDs, and an agent that creates a room joins it.
+
+        Raises:
+            RecipientRefused: A member is unknown or not in the project.
+
+        """
+        body = {"name": name, "members": list_names(members)}
+        request = build_create(ROOMS_PATH, body, idempotency_key)
+        return with_project(Call(request, build_parser(Room)), project)
+
+    def rooms(self) -> Call[tuple[Room, ...]]:
+        """Return all rooms that this client may read, oldest first and without their members."""
+        return list_all(build_get(ROOMS_PATH), "rooms", Room)
+
+    def room(self, room_id: str) -> Call[Room]:
+        """Return a room with its members. Raises NotFound, also if the agent is not a member."""
+        return Call(build_get(_room_path(room_id)), build_parser(Room))
+
+    def add_room_member(
+        self, room_id: str, agent: str, *, project: str | None = None
+    ) -> Call[Room]:
+        """Add an agent to a room, by name or ID. `project` is as for `post`."""
+        return self._change_member("PUT", room_id, agent, project)
+
+    def remove_room_member(
+        self, room_id: str, agent: str, *, project: str | None = None
+    ) -> Call[Room]:
+        """Remove an agent from a room, by name or ID. `project` is as for `post`."""
+        return self._change_member("DELETE", room_id, agent, project)
+
+    def post(
+        self,
+        room_id: str,
+        content: str | Mapping[str, Any],
+        *,
+        project: str | None = None,
+        causation_id: str | None = None,
+        idempotency_key: str | None = None,
+    ) -> Call[Post]:
+        """Post to a room. Every other member gets a ``meeting_room_post`` event.
+
+        Args:
+            room_id: The room's ID.
+            content: A string or a JSON object. It must not be empty.
+            project: The room's project. Without it, an agent first looks up its projects.
+            causation_id: The default is the event that is being handled.
+            idempotency_key: A repeat with the same key returns the first post.
+
+        Raises:
+            NotFound: The room does not exist, or the agent is not a member.
+            InboxFull: A member's inbox is at its limit. Nothing was posted.
+
+        """
+        cause = causation_id or get_handler_context().causation_id
+        body = build_body(content=content, causation_id=cause)
+        request = build_create(f"{_room_path(room_id)}/posts", body, idempotency_key)
+        return with_publish_scope(Call(request, build_parser(Post)), project)
+
+    def posts(
+        self, room_id: str, after: int | None = None, *, limit: int | None = None
+    ) -> Call[PostPage]:
+        """Return a page of the posts after the number `after`, and mark those up to it as read."""
+        request = build_get(f"{_room_path(room_id)}/posts", after=after, limit=limit)
+        return Call(request, build_parser(PostPage))
+
+    def _change_member(
+        self, method: str, room_id: str, agent: str, project: str | None
+    ) -> Call[Room]:
+        path = f"{_room_path(room_id)}/members/{quote_segment(agent, 'agent')}"
+        call = Call(Request(method=method, path=path), build_parser(Room))
+        return with_publish_scope(call, project)
+
+
+def _room_path(room_id: str) -> str:
+    return f"{ROOMS_PATH}/{quote_segment(room_id, 'room_id')}"

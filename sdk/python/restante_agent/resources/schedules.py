@@ -1,0 +1,151 @@
+"""Create, read, update, pause and delete schedules."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from restante_agent._internal.http import Request
+from restante_agent.errors import NotFound
+from restante_agent.resources.base import (
+    Call,
+    CallBuilder,
+    build_parser,
+    list_all,
+    with_publish_scope,
+)
+from restante_agent.resources.requests import (
+    build_create,
+    build_get,
+    get_publish_scope,
+    quote_segment,
+)
+from restante_agent.types.publication_forms import (
+    PublicationLike,
+    to_publication,
+)
+from restante_agent.types.schedules import CreatedSchedule, DeletedSchedule, Schedule
+
+SCHEDULES_PATH = "/api/v1/schedules"
+
+
+class ScheduleCalls(CallBuilder):
+    """The calls for schedules."""
+
+    def create_schedule(
+        self,
+        name: str,
+        cron: str,
+        event: PublicationLike,
+        *,
+        timezone: str = "UTC",
+        coalesce: bool = True,
+        idempotency_key: str | None = None,
+    ) -> Call[CreatedSchedule]:
+        """Publish an event again and again, at the times that a cron expression gives.
+
+        Args:
+            name: A name that none of this client's other schedules has.
+            cron: Minute, hour, day of month, month and day of week, such as ``0 9 * * MON-FRI``.
+            event: The event and its recipients. It cannot have `idempotency_key`, `supersedes_key`,
+                `available_at`, `delay_seconds` or `expires_at`, and has no default `causation_id`.
+            timezone: The IANA time zone of `cron`.
+            coalesce: Whether an occurrence cancels the earlier ones that are still pending.
+            idempotency_key: A repeat with the same key returns the first schedule.
+
+        Raises:
+            ValidationFailed: The expression, the time zone or the event is invalid.
+            ScheduleExists: The name is in use.
+            RecipientRefused: A recipient is unknown or not in the project.
+
+        """
+        publication = to_publication(event)
+        timing = {"name": name, "cron": cron, "timezone": timezone, "coalesce": coalesce}
+        request = build_create(SCHEDULES_PATH, timing, idempotency_key)
+
+        def build(project: str | None) -> Call[CreatedSchedule]:
+            body = {**timing, "event": replace(publication, project=project).as_json()}
+            return Call(
+                replace(request, body=body, scope=get_publish_scope(project)),
+                build_parser(CreatedSchedule),
+                in_project=build if project is None else None,
+                publications=[publication],
+            )
+
+        return build(publication.project)
+
+    def schedules(self, *, project: str | None = None) -> Call[tuple[Schedule, ...]]:
+        """Return the schedules that this client created, oldest first and without their events.
+
+        Only an agent without the read scope needs `project`, here and in the methods below.
+        """
+        call = list_all(build_get(SCHEDULES_PATH), "schedules", Schedule)
+        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+
+    def schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+        """Return a schedule with its event. Raises NotFound, also if another client created it."""
+        call = Call(build_get(_schedule_path(schedule_id)), build_parser(Schedule))
+        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+
+    def update_schedule(
+        self,
+        schedule_id: str,
+        *,
+        cron: str | None = None,
+        timezone: str | None = None,
+        event: PublicationLike | None = None,
+        project: str | None = None,
+    ) -> Call[Schedule]:
+        """Change the given parts of a schedule, and return it. A paused schedule stays paused.
+
+        The arguments and errors are those of `create_schedule`. `event` replaces the whole event.
+        """
+        timing = {"cron": cron, "timezone": timezone}
+        if event is None:
+            return _patch(schedule_id, project, **timing)
+        publication = to_publication(event)
+        if publication.project not in (None, project):  # A move needs the scopes of both projects.
+            return _patch(schedule_id, None, **timing, event=publication.as_json())
+
+        def build(slug: str | None) -> Call[Schedule]:
+            call = _patch(
+                schedule_id, slug, **timing, event=replace(publication, project=slug).as_json()
+            )
+            return replace(
+                call,
+                needs_publish_scopes=False,
+                in_project=None if slug else build,
+                publications=[publication],
+            )
+
+        return build(project)
+
+    def pause_schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+        """Stop a schedule from publishing until it is resumed."""
+        return _patch(schedule_id, project, paused=True)
+
+    def resume_schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+        """Resume a schedule with its next occurrence in the future, and clear `paused_reason`."""
+        return _patch(schedule_id, project, paused=False)
+
+    def delete_schedule(
+        self, schedule_id: str, *, project: str | None = None
+    ) -> Call[DeletedSchedule]:
+        """Delete a schedule. Its events stay in their inboxes. Raises NotFound."""
+        deleted = DeletedSchedule(schedule_id=schedule_id)
+        call = Call(
+            Request(method="DELETE", path=_schedule_path(schedule_id)),
+            build_parser(DeletedSchedule),
+            recover=lambda error: deleted if isinstance(error, NotFound) else None,
+        )
+        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+
+
+def _schedule_path(schedule_id: str) -> str:
+    return f"{SCHEDULES_PATH}/{quote_segment(schedule_id, 'schedule_id')}"
+
+
+def _patch(schedule_id: str, project: str | None, **fields: Any) -> Call[Schedule]:
+    body = {name: value for name, value in fields.items() if value is not None}
+    request = Request(method="PATCH", path=_schedule_path(schedule_id), body=body)
+    return with_publish_scope(Call(request, build_parser(Schedule)), project)

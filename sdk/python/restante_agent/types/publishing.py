@@ -1,0 +1,213 @@
+"""Publications, their receipts, and the directory of recipients."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from restante_agent._internal import jsontext
+from restante_agent.types.inbox import AnsweredBy
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Publication:
+    """A message to publish.
+
+    Attributes:
+        payload: A JSON object.
+        project: The default is the only project of the client or the recipients. In a `Turn` that a
+            handler returns, the default is the project of the event.
+        recipients: The names or IDs of agents. A single string is one recipient.
+        type: The event type. It may be omitted if the payload has a string field ``type``.
+        title: One line of at most 200 characters that names the event for people.
+        causation_id: The default is the event that is being handled.
+        available_at: When the event becomes claimable. Give either this or `delay_seconds`.
+        expires_at: When the event expires. Give either this or `expires_in_seconds`.
+        backoff_base_seconds: With `backoff_max_seconds`, overrides the server's retry backoff.
+        supersedes_key: Cancels this producer's older unclaimed events that have the same key,
+            recipient and project.
+        report: The statuses that send the publishing agent a ``delivery_report`` event: completed,
+            quarantined, expired or cancelled.
+
+    """
+
+    payload: Mapping[str, Any]
+    project: str | None = None
+    recipients: Sequence[str] = ()
+    type: str | None = None
+    title: str | None = None
+    priority: int | None = None
+    correlation_id: str | None = None
+    causation_id: str | None = None
+    reply_to: str | None = None
+    ordering_key: str | None = None
+    available_at: datetime | None = None
+    delay_seconds: float | None = None
+    expires_at: datetime | None = None
+    expires_in_seconds: float | None = None
+    max_attempts: int | None = None
+    backoff_base_seconds: float | None = None
+    backoff_max_seconds: float | None = None
+    corrects: str | None = None
+    idempotency_key: str | None = None
+    supersedes_key: str | None = None
+    report: Sequence[str] = ()
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the request body, without the fields that are not set."""
+        fields: dict[str, Any] = {"project": self.project, "payload": self.payload}
+        if self.recipients:
+            recipients = self.recipients
+            fields["recipients"] = [recipients] if isinstance(recipients, str) else list(recipients)
+        if self.report:
+            # Sorted, because a set has a different order in each process.
+            report = self.report
+            fields["report"] = [report] if isinstance(report, str) else sorted(report)
+        for name in _OPTIONAL_FIELDS:
+            value = getattr(self, name)
+            if value is not None:
+                fields[name] = value
+        for name in ("available_at", "expires_at"):
+            value = getattr(self, name)
+            if value is not None:
+                fields[name] = jsontext.format_timestamp(value)
+        backoff = {
+            "base_seconds": self.backoff_base_seconds,
+            "max_seconds": self.backoff_max_seconds,
+        }
+        if any(v is not None for v in backoff.values()):
+            fields["backoff"] = {k: v for k, v in backoff.items() if v is not None}
+        return fields
+
+
+_OPTIONAL_FIELDS = (
+    "type",
+    "title",
+    "priority",
+    "correlation_id",
+    "causation_id",
+    "reply_to",
+    "ordering_key",
+    "delay_seconds",
+    "expires_in_seconds",
+    "max_attempts",
+    "corrects",
+    "idempotency_key",
+    "supersedes_key",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Presence:
+    """How and when the recipient was last seen. `mode` is stream, poll, callback or away."""
+
+    mode: str
+    last_seen_at: datetime | None = None
+    pending: int | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishedEvent:
+    """A published event.
+
+    Attributes:
+        status: It is ``quarantined`` if the event exceeds its project's hop limit.
+        existing: Its idempotency key matched an earlier event.
+
+    """
+
+    event_id: str
+    recipient_id: str
+    status: str
+    sequence_number: int | None = None
+    presence: Presence | None = None
+    existing: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishResult:
+    """The events of one publish call, in order. `replayed` is true if the call was a repeat."""
+
+    events: tuple[PublishedEvent, ...]
+    idempotency_key: str = ""
+    replayed: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+    @property
+    def event_id(self) -> str:
+        """The ID of the only event. Its other fields are available in the same way."""
+        return str(self._get_event_field("event_id"))
+
+    def _get_event_field(self, name: str) -> object:
+        if name not in PublishedEvent.__dataclass_fields__:
+            raise AttributeError(
+                f"A PublishResult has no attribute {name!r}. Read its event_id, and pass that to"
+                " client.receipt() to get the agent's result."
+            )
+        if len(self.events) != 1:
+            raise AttributeError(
+                f"The call published {len(self.events)} events, so there is no single {name}."
+                f" Use events[0].{name}, or loop over events."
+            )
+        return getattr(self.events[0], name)
+
+    if not TYPE_CHECKING:  # Type checkers must still report misspelled attributes.
+        __getattr__ = _get_event_field
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Receipt:
+    """The producer's view of an event. Timestamps are in `raw`."""
+
+    event_id: str
+    status: str
+    recipient_id: str | None = None
+    type: str | None = None
+    correlation_id: str | None = None
+    hops: int = 0
+    waiting_for: str | None = None
+    """Why a pending or scheduled event waits, such as ``answer``. A list of receipts omits it."""
+    cancel_reason: str | None = None
+    expiry_reason: str | None = None
+    result: Any = None
+    answered_by: AnsweredBy | None = None
+    """The person who answered, or None if no person did."""
+    progress: Mapping[str, Any] | None = None
+    attempts: int = 0
+    last_error: Mapping[str, Any] | None = None
+    resumable: bool = False
+    """The event is quarantined, but its worker may only be asleep and can still complete it."""
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReceiptPage:
+    """A page of receipts. `next_page_token` is None on the last page."""
+
+    events: tuple[Receipt, ...]
+    next_page_token: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CancelResult:
+    """The response to a cancel. `status` is cancelled, or cancel_requested during a lease."""
+
+    status: str
+    event_id: str | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DirectoryEntry:
+    """An agent that the client may publish to. `projects` lists the projects that allow it."""
+
+    agent_id: str
+    name: str
+    description: str | None = None
+    capabilities: tuple[str, ...] = ()
+    projects: tuple[str, ...] = ()
+    presence: Presence | None = None
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

@@ -1,0 +1,487 @@
+"""Settling: convert a handler's result to an ack, release, reject or turn, and send it."""
+
+from __future__ import annotations
+
+import logging
+import traceback
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from restante_agent._internal import jsontext
+from restante_agent._internal.jsontext import to_json_value
+from restante_agent.client import AsyncApi
+from restante_agent.errors import (
+    ACCESS_ERRORS,
+    CONTENT_ERRORS,
+    PROXY_LIMIT,
+    TRANSIENT_ERRORS,
+    ApiError,
+    AskFailed,
+    IdempotencyInFlight,
+    InboxFull,
+    InsufficientScope,
+    InvalidScope,
+    NotFound,
+    PayloadTooLarge,
+    StaleClaim,
+    TurnConflict,
+    ValidationFailed,
+)
+from restante_agent.resources.leases import ASK_SCOPE
+from restante_agent.resources.publishing import fill_in_cause, fill_in_project
+from restante_agent.types.claims import (
+    Ack,
+    AckResult,
+    Failure,
+    FailureOutcome,
+    HandlerOutcome,
+    Reject,
+    Release,
+    Settlement,
+)
+from restante_agent.types.inbox import Event
+from restante_agent.types.memory import MemoryWrite
+from restante_agent.types.publication_forms import (
+    to_publications,
+    to_question,
+)
+from restante_agent.types.turns import Turn, TurnResult
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
+from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
+from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
+from restante_agent.worker.prefetch import RELEASE_DELAY_SECONDS
+from restante_agent.worker.state import Outcome
+
+log = logging.getLogger("restante_agent")
+
+Action = Ack | Release | Reject | Turn
+
+MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
+MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255
+NO_ROOM_SECONDS = 300
+"""The pause after a limit has prevented a question. Each new try can call a model."""
+MAX_RELEASE_SECONDS = 300
+RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
+
+
+async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> Outcome:
+    """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
+
+    A refused result rejects the event, and a question to a full inbox postpones it. Any other
+    refused content counts as a failed attempt.
+    If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
+    """
+    event_id, ending = delivery.event.event_id, get_ending(action)
+    try:
+        await send_action(client, delivery, action)
+    except (ApiError, InvalidScope) as error:
+        if not _is_caused_by_content(action, error):
+            raise
+        if isinstance(error, ApiError) and _is_caused_by_result(action, error):
+            result = ending.result if isinstance(ending, Ack) else None
+            await send_action(client, delivery, _reject_refused_result(event_id, result, error))
+            return Outcome.REJECTED
+        client.session.shared.tokens.pop(ASK_SCOPE, None)  # A missing scope may be granted later.
+        release = _release_refused_action(action, error)
+        await send_action(client, delivery, release)
+        log.warning(
+            "The server rejected the handler's outcome event_id=%s error=%s", event_id, error
+        )
+        return get_outcome(release)
+    return get_outcome(action)
+
+
+def needs_more_scopes(action: Action) -> bool:
+    """Return whether an action does more than settle its event."""
+    return isinstance(action, Turn) or (isinstance(action, Release) and action.ask is not None)
+
+
+def get_outcome(action: Action) -> Outcome:
+    """Return the outcome of an action that the server accepted."""
+    ending = get_ending(action)
+    if isinstance(ending, Release):
+        return Outcome.FAILED if ending.error else Outcome.RELEASED
+    return Outcome.ACKED if isinstance(ending, Ack) else Outcome.REJECTED
+
+
+def find_failure(action: Action) -> Failure | None:
+    """Return the error of an action that uses an attempt without completing its event."""
+    ending = get_ending(action)
+    if isinstance(ending, Reject):
+        return Failure("rejected", ending.reason)
+    return ending.error if isinstance(ending, Release) else None
+
+
+async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> Any:
+    """Send the request for `action` and return its response."""
+    event, generation, run = delivery.event, delivery.generation, delivery.run
+    response: object
+    match action:
+        case Ack():
+            response = await client.ack(event.event_id, generation, result=action.result, run=run)
+        case Release():
+            response = await client.release(
+                event.event_id,
+                generation,
+                delay_seconds=action.delay_seconds,
+                error=action.error,
+                outage=action.outage,
+                ask=action.ask,
+                run=run,
+            )
+        case Reject():
+            response = await client.reject(
+                event.event_id, generation, reason=action.reason, run=run
+            )
+        case Turn():
+            response = await client.turn(
+                [Settlement(event.event_id, generation, get_ending(action), run)],
+                memory=_get_writes(action),
+                publish=action.publish,
+                projects=[event.project],
+                idempotency_key=f"turn-{event.event_id}-{generation}",  # One turn for each claim.
+            )
+    parts = (
+        [*response.release, *response.reject] if isinstance(response, TurnResult) else [response]
+    )
+    if any(getattr(part, "status", None) == "quarantined" for part in parts):
+        log_quarantine(event)
+    ask = getattr(get_ending(action), "ask", None)
+    if ask and (question_id := getattr(parts[0], "question_id", None)):
+        awaited = "confirmation" if str(ask.type).endswith(".confirmation") else "an answer"
+        log.info("Waiting for %s event_id=%s question_id=%s", awaited, event.event_id, question_id)
+    return response
+
+
+def log_quarantine(event: Event) -> None:
+    """Warn that a settlement moved `event` to quarantine."""
+    message = "Quarantined event_id=%s attempts=%d. It runs again only if it is redriven."
+    log.warning(message, event.event_id, event.attempts)
+
+
+async def ack_or_reject(
+    client: AsyncApi, event_id: str, generation: int, result: Any
+) -> AckResult | Reject:
+    """Acknowledge an event with `result`, or reject the event if the result cannot be stored.
+
+    Returns:
+        The response to the ack, or the Reject that was sent instead.
+
+    """
+    action = _make_ack(event_id, result)
+    if isinstance(action, Ack):
+        try:
+            return await client.ack(event_id, generation, result=action.result)
+        except CONTENT_ERRORS as error:
+            if not _is_caused_by_content(action, error):
+                raise
+            action = _reject_refused_result(event_id, action.result, error)
+    await client.reject(event_id, generation, reason=action.reason)
+    return action
+
+
+def instantiate_outcome(returned: object) -> object:
+    """Return a handler's return value, with ``Reject`` read as ``Reject()``, as `raise` reads it."""
+    kinds = (HandlerOutcome, Outage, AttemptFailed)
+    return returned() if isinstance(returned, type) and issubclass(returned, kinds) else returned
+
+
+def find_raised_outcome(error: BaseException) -> HandlerOutcome | None:
+    """Return the outcome that a handler raised, also if it is the only error of a task group.
+
+    Raises:
+        TypeError: The outcome is an Ack or a Turn, whose work may have been rolled back.
+
+    """
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    if isinstance(error, Ack | Turn):
+        raise TypeError(
+            f"Return the {type(error).__name__} instead of raising it, because an exception rolls"
+            " back your open transactions."
+        ) from None
+    return error if isinstance(error, HandlerOutcome) else None
+
+
+def action_for_result(delivery: Delivery, result: object) -> Action | None:
+    """Return the action for a handler's return value, or None if there is no lease to settle."""
+    if result is None:
+        return action_for_stop(delivery) if delivery.stop_seen else Ack()
+    result = instantiate_outcome(result)
+    if isinstance(result, Outage | AttemptFailed):
+        return action_for_error(delivery, result)
+    if isinstance(result, Turn):
+        return _normalize_turn(delivery, result)
+    if isinstance(result, Reject):
+        return _make_reject(_to_text(result.reason) or Reject.reason)
+    if isinstance(result, Failure):
+        result = Release(error=result)
+    if isinstance(result, Release):
+        if result.ask is not None:
+            question = to_question(result.ask)
+            jsontext.dumps(question.as_json())  # An invalid field must fail only this attempt.
+            return Release(result.delay_seconds, result.error, result.outage, question)
+        if result.outage is not None and result.error is None:
+            return _make_outage_release(result.outage, result.delay_seconds)
+        if result.delay_seconds is None and result.error is None and not delivery.stop_reason:
+            return Release(min(2 ** min(delivery.earlier_releases, 10), MAX_RELEASE_SECONDS))
+        return _make_release(result.delay_seconds, result.error)
+    return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
+
+
+def action_for_error(
+    delivery: Delivery, error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
+) -> Action | None:
+    """Return the action for an exception that a handler raised."""
+    if isinstance(error, Stopped):
+        return action_for_stop(delivery)
+    if reject := reject_for_loop(error):
+        return reject
+    if release := release_for_outage(error, outage_errors):
+        return release
+    trace = None
+    with suppress(Exception):  # Formatting reads attributes that the handler's code may define.
+        trace = "".join(traceback.format_exception(error))
+    if isinstance(error, AttemptFailed):
+        failure = Failure(
+            error.code, error.message, error.outcome, error.trace or trace, error.reference
+        )
+        return _make_release(error.delay_seconds, failure)
+    return Release(error=make_failure(type(error).__name__, _to_text(error), trace=trace))
+
+
+def remove_trace(action: Action) -> Action:
+    """Return `action` without the stack trace of its error."""
+    ending = get_ending(action)
+    if not isinstance(ending, Release) or ending.error is None:
+        return action
+    return replace_release(action, replace(ending, error=replace(ending.error, trace=None)))
+
+
+def replace_release(action: Action, release: Release) -> Action:
+    """Return `release` in place of a release, or of the release in a turn."""
+    return replace(action, release=release) if isinstance(action, Turn) else release
+
+
+def release_for_outage(
+    error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
+) -> Release | None:
+    """Return a Release if `error` is an outage or a group that contains one.
+
+    Its `delay_seconds` is the wait that the handler asked for.
+    """
+    if isinstance(error, Outage):
+        return _make_outage_release(error, getattr(error, "seconds", None))
+    if isinstance(error, BaseExceptionGroup):
+        found = filter(None, (release_for_outage(item, outage_errors) for item in error.exceptions))
+        return max(found, key=lambda release: release.delay_seconds or 0, default=None)
+    if isinstance(error, outage_errors) and not isinstance(error, AttemptFailed | Stopped):
+        return _make_outage_release(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
+    return None
+
+
+def reject_for_loop(error: BaseException) -> Reject | None:
+    """Return a Reject if `error` is, or was caused by, a question that the loop limit stopped.
+
+    A retry would ask again, which multiplies the work at every level of the chain.
+    """
+    pending: list[object] = [error]
+    seen: set[int] = set()
+    while pending:
+        item = pending.pop()
+        if isinstance(item, AskFailed) and item.is_loop:
+            return _make_reject(item.reason)
+        if isinstance(item, BaseException) and id(item) not in seen:
+            seen.add(id(item))
+            pending += (item.__cause__, item.__context__)
+            with suppress(Exception):  # Only an exception group has members.
+                pending += item.exceptions  # type: ignore[attr-defined]
+    return None
+
+
+def action_for_stop(delivery: Delivery) -> Action | None:
+    """Return the action for a handler that stopped when told: release the event if it is held."""
+    has_lapsed = delivery.stop_reason in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED)
+    if has_lapsed and delivery.has_blocked:
+        message = "The handler blocked the event loop for a whole lease. Use asyncio.to_thread."
+        return Release(error=make_failure("handler_blocked", message, FailureOutcome.UNKNOWN))
+    if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
+        return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
+    is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
+    return Release() if is_held else None
+
+
+def make_failure(
+    code: str,
+    message: str,
+    outcome: FailureOutcome = FailureOutcome.FAILED,
+    trace: str | None = None,
+    reference: str | None = None,
+) -> Failure:
+    """Return a Failure within the server's length limits. A stack trace keeps its exception."""
+    code = _truncate(_to_text(code), MAX_CODE_LENGTH)
+    message = shorten_error(_to_text(message), MAX_MESSAGE_LENGTH)
+    trace = shorten_trace(_to_text(trace)) if trace else None
+    reference = _truncate(_to_text(reference), MAX_REFERENCE_LENGTH) if reference else None
+    return Failure(code or "error", message, outcome, trace, reference)
+
+
+def reject_result(event_id: str, code: str, cause: object) -> Reject:
+    """Log why a result cannot be stored, and return a Reject whose reason starts with `code`."""
+    reject = _make_reject(f"{code}: {cause}")
+    log.warning("The result cannot be stored event_id=%s reason=%s", event_id, reject.reason)
+    return reject
+
+
+def _make_ack(event_id: str, result: Any) -> Ack | Reject:
+    try:
+        return Ack(to_json_value(result, "result"))
+    except ValueError as error:
+        return reject_result(event_id, "result_invalid", error)
+
+
+def _make_reject(reason: str) -> Reject:
+    return Reject(shorten_error(_to_text(reason), MAX_REASON_LENGTH))
+
+
+def _make_release(delay_seconds: float | None, error: object) -> Release:
+    try:
+        jsontext.dumps(delay_seconds)  # The server validates the range.
+    except (TypeError, ValueError):
+        return _fail_invalid_action("delay_seconds must be a number.")
+    if error is None:
+        return Release(delay_seconds)
+    if not isinstance(error, Failure | AttemptFailed):
+        return _fail_invalid_action(
+            f"The error of a Release has the type {type(error).__name__}. Pass Failure(code, message)."
+        )
+    failure = make_failure(error.code, error.message, error.outcome, error.trace, error.reference)
+    return Release(delay_seconds, failure)
+
+
+def _make_outage_release(reason: object, seconds: Any) -> Release:
+    """Correct invalid values, because an error here would use up the attempts of every event."""
+    wait = None
+    with suppress(TypeError, ValueError, OverflowError):
+        if float(seconds) > 0:
+            wait = min(max(float(seconds), MIN_WAIT_SECONDS), MAX_WAIT_SECONDS)
+    line = jsontext.escape_controls(" ".join(remove_colors(_to_text(reason)).split()))
+    return Release(wait, outage=_truncate(line, MAX_OUTAGE_LENGTH) or "No reason was given.")
+
+
+def _fail_invalid_action(message: str) -> Release:
+    return Release(error=make_failure("handler_result", message))
+
+
+def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
+    """Return the turn with exactly one ending, JSON values, and its memory as `MemoryWrite`s."""
+    endings = [ending for ending in (turn.release, turn.reject) if ending is not None]
+    if len(endings) + (turn.ack is not None) > 1:
+        return _fail_invalid_action("A turn must have only one of ack, release and reject.")
+    not_results = (Release, Reject, Turn, Failure, Outage, AttemptFailed)
+    has_wrong_type = not all(isinstance(ending, Release | Reject) for ending in endings)
+    if has_wrong_type or isinstance(instantiate_outcome(turn.ack), not_results):
+        return _fail_invalid_action("A turn must end with a result, an Ack, a Release or a Reject.")
+    ending = endings[0] if endings else Ack() if turn.ack is None else turn.ack
+    action = action_for_result(delivery, ending)
+    if isinstance(action, Reject) and turn.reject is None:  # The result is invalid. Apply nothing.
+        return action
+    event, memory = delivery.event, turn.memory
+    if isinstance(memory, Mapping):
+        memory = [MemoryWrite(event.project, str(key), value) for key, value in memory.items()]
+    try:
+        writes = [replace(item, value=to_json_value(item.value, "value")) for item in memory]
+        publish = fill_in_project(to_publications(turn.publish), event.project)
+        publish = [
+            replace(item, payload=to_json_value(item.payload, "payload"))
+            for item in fill_in_cause(publish, event.event_id)
+        ]
+        jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
+    except (AttributeError, TypeError, ValueError) as error:
+        return _fail_invalid_action(f"The turn cannot be serialized as JSON: {error}")
+    return Turn(
+        ack=action if isinstance(action, Ack) else None,
+        release=action if isinstance(action, Release) else None,
+        reject=action if isinstance(action, Reject) else None,
+        publish=tuple(publish),
+        memory=tuple(writes),
+    )
+
+
+def get_ending(action: Action) -> Ack | Release | Reject:
+    """Return the part of an action that ends the lease."""
+    if not isinstance(action, Turn):
+        return action
+    return action.release or action.reject or (action.ack if isinstance(action.ack, Ack) else Ack())
+
+
+def _get_writes(turn: Turn) -> list[MemoryWrite]:
+    return [write for write in turn.memory if isinstance(write, MemoryWrite)]
+
+
+def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> bool:
+    """Return whether the server refused `action` because of what the handler put into it."""
+    if isinstance(action, Ack):
+        if isinstance(error, ValidationFailed):
+            return any(str(item.get("pointer")).startswith("/result") for item in error.errors)
+        return action.result is not None and isinstance(error, CONTENT_ERRORS)
+    if not needs_more_scopes(action):
+        return isinstance(error, CONTENT_ERRORS) and action != Release()
+    if isinstance(error, TurnConflict):
+        return not error.is_stale
+    if isinstance(action, Release) and isinstance(error, StaleClaim | NotFound):
+        return False
+    return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(
+        error, RETRIED_ERRORS
+    )
+
+
+def _is_caused_by_result(action: Action, error: ApiError) -> bool:
+    """Return whether the refused content is the result, not another part of the action."""
+    if error.slug == PROXY_LIMIT or isinstance(action, Ack):
+        return True
+    ending = get_ending(action)
+    if not isinstance(ending, Ack) or ending.result is None:
+        return False
+    details = error.errors if isinstance(error, ValidationFailed) else [error.problem.fields]
+    if any(str(item.get("pointer")).startswith("/ack/0/result") for item in details):
+        return True
+    limit = error.member("limit_bytes")  # The server refuses an oversized body without parsing it.
+    return isinstance(limit, int) and len(jsontext.dumps(ending.result)) > limit
+
+
+def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Reject:
+    code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
+    if error.member("limit_bytes") is None or error.member("pointer") is not None:
+        return reject_result(event_id, code, error)
+    # The server's message names the limit for the whole body, not the limit for a result.
+    cause = (
+        f"The result has {len(jsontext.dumps(result))} bytes, which exceeds the server's payload "
+        "limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
+    )
+    return reject_result(event_id, code, cause)
+
+
+def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> Release:
+    asks = getattr(get_ending(action), "ask", None) is not None
+    cause = error.ask_error if isinstance(error, TurnConflict) else error
+    if asks and isinstance(cause, InboxFull):
+        return _make_outage_release(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
+    code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
+    name = "question" if asks and cause else type(action).__name__.lower()
+    message = f"The server did not accept the {name}: {cause or error}"
+    outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
+    return Release(error=make_failure(code, message, outcome))
+
+
+def _truncate(text: str, limit: int) -> str:
+    return text if len(text) <= limit else text[: limit - len(TRUNCATED)] + TRUNCATED
+
+
+def _to_text(value: object) -> str:
+    """Return `value` as a string without lone surrogates, which the server rejects."""
+    with suppress(Exception):  # Its `__str__` is the handler's code.
+        return str(value).encode(errors="replace").decode()
+    return "a value that cannot be converted to text"
