@@ -17,7 +17,7 @@ import pytest
 
 from restante_agent import ConfigurationError
 from restante_agent._internal import files
-from restante_agent.worker.journal import consumer_name
+from restante_agent._internal.state_directory import consumer_name
 from testkit.processes import is_running
 from testkit.waiting import wait_until
 from tests.portability.simulation import simulate

@@ -12,9 +12,7 @@ import pytest
 
 from restante_agent import Client
 from restante_agent._internal.http import NO_RETRY
-from restante_agent.worker import backoff, prefetch
-from restante_agent.worker import lease_table as leases
-from restante_agent.worker import settlement_queue as settler
+from restante_agent.worker import backoff, lease_table, prefetch, settlement_queue
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
@@ -90,15 +88,15 @@ def polls_are_rare(live_inbox: FakeInbox, monkeypatch: pytest.MonkeyPatch) -> No
 @pytest.fixture
 def renewals_start_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renew after 1% of a lease, so that a test can use a long lease without waiting."""
-    monkeypatch.setattr(leases, "RENEW_MIN_FRACTION", 0.01)
-    monkeypatch.setattr(leases, "RENEW_MAX_FRACTION", 0.01)
+    monkeypatch.setattr(lease_table, "RENEW_MIN_FRACTION", 0.01)
+    monkeypatch.setattr(lease_table, "RENEW_MAX_FRACTION", 0.01)
 
 
 @pytest.fixture
 def handlers_count_as_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let events wait for ten minutes, so that the machine's load does not change the batches."""
     monkeypatch.setattr(prefetch, "HOLD_SECONDS", 600.0)
-    monkeypatch.setattr(settler, "FLUSH_SECONDS", 600.0)
+    monkeypatch.setattr(settlement_queue, "FLUSH_SECONDS", 600.0)
 
 
 AccessDenial = Callable[[str, str, Any], Reply | None]

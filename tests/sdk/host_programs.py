@@ -27,7 +27,7 @@ from restante_agent import (
     Reader,
     find_login,
 )
-from restante_agent.worker.journal import consumer_name, state_root
+from restante_agent._internal.state_directory import consumer_name, state_root
 
 FORK = multiprocessing.get_context("fork")
 

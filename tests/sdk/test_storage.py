@@ -11,13 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent import ConfigurationError
-from restante_agent.worker.journal import (
-    CompletedEvent,
-    Journal,
-    Position,
-    consumer_name,
-    state_root,
-)
+from restante_agent._internal.state_directory import consumer_name, state_root
+from restante_agent.worker.journal import CompletedEvent, Journal, Position
 
 WRITER = """
 import sys

@@ -39,6 +39,7 @@ from restante_agent._internal.http import (
     SigningKey,
 )
 from restante_agent._internal.process_state import Jitter, LoopLocal, ProcessLocal
+from restante_agent._internal.state_directory import state_directory
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.auth.signing import SigningKeyFile, SigningState
@@ -57,7 +58,6 @@ from restante_agent.resources import Calls
 from restante_agent.resources.ask import ask, wait_for_result
 from restante_agent.resources.base import Call
 from restante_agent.types.stream import Frame
-from restante_agent.worker.journal import state_directory
 
 P = ParamSpec("P")
 T = TypeVar("T")

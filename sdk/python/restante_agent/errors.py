@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 
 PROXY_LIMIT = "proxy-limit"
 """The slug of a `PayloadTooLarge` that a proxy caused."""
@@ -116,7 +116,7 @@ class AskFailed(RestanteError):
     def __init__(
         self, status: str, reason: str, *, event_id: str | None, assignment_id: str | None = None
     ) -> None:
-        detail = f" Reason: {jsontext.escape_controls(reason)}" if reason else ""
+        detail = f" Reason: {_json.escape_controls(reason)}" if reason else ""
         super().__init__(f"{assignment_id or event_id} is {status} and has no result.{detail}")
         self.status, self.reason = status, reason
         self.event_id, self.assignment_id = event_id, assignment_id
@@ -485,7 +485,7 @@ def parse_error(status: int, headers: Mapping[str, str], content: bytes) -> Rest
     """
     content_type = headers.get("content-type", "no content type")
     try:
-        document = jsontext.loads(content) if "json" in content_type else None
+        document = _json.loads(content) if "json" in content_type else None
     except ValueError:
         document = None
     is_problem = isinstance(document, dict) and _PROBLEM_TYPE.fullmatch(str(document.get("type")))

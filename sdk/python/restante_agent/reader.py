@@ -12,6 +12,7 @@ from random import Random
 from restante_agent._internal import clock
 from restante_agent._internal.checks import check_blocking_function, check_client, check_projects
 from restante_agent._internal.process_state import Jitter, ProcessLocal
+from restante_agent._internal.state_directory import state_directory
 from restante_agent.client import Client
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -25,7 +26,7 @@ from restante_agent.errors import (
 )
 from restante_agent.types.inbox import Page, State
 from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
-from restante_agent.worker.journal import Journal, Position, state_directory
+from restante_agent.worker.journal import Journal, Position
 from restante_agent.worker.loop import Recovery, get_resume_position
 
 log = logging.getLogger("restante_agent")

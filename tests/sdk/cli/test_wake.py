@@ -14,8 +14,8 @@ from click.testing import CliRunner
 
 from restante_agent import Publication
 from restante_agent.cli.main import main
-from restante_agent.cli.wake import describe_events
 from restante_agent.interactive.sessions import find_codex_thread
+from restante_agent.interactive.wake import describe_events
 from testkit.processes import Process
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.fake_responses import AGENT, SECRET, problem

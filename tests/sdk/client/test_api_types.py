@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import InboxUpdated, Publication, Ready, UnexpectedResponse, UnknownFrame
-from restante_agent._internal import jsontext
+from restante_agent import InboxUpdated, Publication, Ready, UnexpectedResponse, UnknownFrame, _json
 from restante_agent.errors import parse_retry_after
 from restante_agent.types.claims import ClaimedEvent
 from restante_agent.types.decoding import decode
@@ -75,33 +74,33 @@ def test_missing_field_is_named_in_the_error() -> None:
 @pytest.mark.slow
 @given(JSON)
 def test_json_round_trips_unchanged(value: Any) -> None:
-    assert jsontext.loads(jsontext.dumps(value)) == value
+    assert _json.loads(_json.dumps(value)) == value
 
 
 def test_json_edge_cases() -> None:
-    assert jsontext.loads(jsontext.dumps({"n": 2**80})) == {"n": 2**80}
-    assert jsontext.dumps("\ud800") == b'"\\ud800"'
-    absurd = jsontext.loads('{"ok": 1, "n": ' + "9" * 5000 + "}")
+    assert _json.loads(_json.dumps({"n": 2**80})) == {"n": 2**80}
+    assert _json.dumps("\ud800") == b'"\\ud800"'
+    absurd = _json.loads('{"ok": 1, "n": ' + "9" * 5000 + "}")
     assert absurd["ok"] == 1
     with pytest.raises(ValueError, match="JSON compliant"):
-        jsontext.dumps(float("nan"))
+        _json.dumps(float("nan"))
 
 
 @given(st.datetimes(timezones=st.just(timezone(timedelta(hours=5, minutes=30)))))
 def test_timestamps_are_formatted_in_utc_with_six_decimals(instant: datetime) -> None:
     if instant.year < 2:
         return
-    text = jsontext.format_timestamp(instant)
+    text = _json.format_timestamp(instant)
     assert text.endswith("Z")
     assert len(text.partition(".")[2]) == 7
-    assert jsontext.parse_timestamp(text) == instant
+    assert _json.parse_timestamp(text) == instant
 
 
 def test_naive_timestamps_are_rejected() -> None:
     with pytest.raises(ValueError, match="time zone"):
-        jsontext.format_timestamp(datetime(2026, 1, 1))
+        _json.format_timestamp(datetime(2026, 1, 1))
     with pytest.raises(ValueError, match="offset"):
-        jsontext.parse_timestamp("2026-01-01T00:00:00")
+        _json.parse_timestamp("2026-01-01T00:00:00")
 
 
 def test_publication_encodes_only_the_given_fields() -> None:

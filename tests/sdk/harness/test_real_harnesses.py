@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Publication
-from restante_agent.cli.wake import RENEWAL_MESSAGE
 from restante_agent.interactive.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
+from restante_agent.interactive.wake import RENEWAL_MESSAGE
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.logins import get_state_dir, log_in_home

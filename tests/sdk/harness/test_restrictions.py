@@ -13,12 +13,12 @@ from unittest.mock import Mock, patch
 import pytest
 from click.testing import CliRunner
 
+from restante_agent._internal.state_directory import state_directory
 from restante_agent.cli.main import main
 from restante_agent.harnesses import claude_rules, codex_rules
 from restante_agent.harnesses.base import Usage
 from restante_agent.harnesses.claude_rules import collect_restrictions, list_unreadable
 from restante_agent.harnesses.instructions import FolderInstructions
-from restante_agent.worker.journal import state_directory
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROVIDER_KEY, Workstation
 from tests.support.mcp_clients.launch import PRIVATE_MARKER

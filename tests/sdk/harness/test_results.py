@@ -23,13 +23,13 @@ from click.testing import CliRunner
 
 from restante_agent import Ack, Delivery, Reject, Release, RunReport, Stopped
 from restante_agent.cli.listen import listen as listen_command
+from restante_agent.cli.service import parse_plan
 from restante_agent.errors import ConfigurationError
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.results.command import ResultCommand
 from restante_agent.listener.results.handler import ResultHandler
 from restante_agent.listener.results.store import ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
-from restante_agent.service.plan import plan_service
 from restante_agent.worker.delivery import StopReason
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
@@ -420,9 +420,9 @@ def test_service_needs_the_commands_variables_and_records_no_webhook_url(
 ) -> None:
     monkeypatch.setenv("TOPIC", "alerts")
     words = ["listen", f"--state-dir={tmp_path}", "--exec=cat", "--confirm=Post?", "--on-result"]
-    assert "TOPIC" in plan_service([*words, 'cp "$RESTANTE_RESULT_FILE" "$TOPIC"']).missing
+    assert "TOPIC" in parse_plan([*words, 'cp "$RESTANTE_RESULT_FILE" "$TOPIC"']).missing
     with pytest.raises(ConfigurationError, match="--on-result contains"):
-        plan_service([*words, "curl https://hooks.slack.com/services/T0/B0/a"])
+        parse_plan([*words, "curl https://hooks.slack.com/services/T0/B0/a"])
 
 
 WAIT = "touch started; until [ -e go ]; do sleep 0.1; done; echo Draft"

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from restante_agent import Publication
-from restante_agent.cli.wake import describe_events
+from restante_agent.interactive.wake import describe_events
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks

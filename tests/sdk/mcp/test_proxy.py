@@ -21,8 +21,7 @@ from mcp_types.methods import validate_server_result
 from restante_agent import AsyncClient
 from restante_agent._internal import clock
 from restante_agent.cli.options import Connection
-from restante_agent.mcp import lease_keeper as leases
-from restante_agent.mcp import stdio
+from restante_agent.mcp import lease_keeper, stdio
 from restante_agent.mcp.proxy import Proxy
 from restante_agent.mcp.watchdog import Watchdog
 from testkit.waiting import wait_until
@@ -142,7 +141,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
 
     monkeypatch.setattr(Connection, "async_client", create_client)
     monkeypatch.setattr(stdio, "Watchdog", create_autospec(Watchdog))
-    monkeypatch.setattr(leases, "CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(lease_keeper, "CHECK_SECONDS", 0.01)
     monkeypatch.setattr("restante_agent.mcp.proxy.RECONNECT_SECONDS", 0.01)
     return network
 

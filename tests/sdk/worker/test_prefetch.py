@@ -243,9 +243,9 @@ import os, signal
 from restante.context import Limits
 from restante_agent import Agent, Client
 from restante_agent.worker import prefetch
-from restante_agent.worker import settlement_queue as settler
+from restante_agent.worker import settlement_queue
 
-prefetch.HOLD_SECONDS = settler.FLUSH_SECONDS = 30.0
+prefetch.HOLD_SECONDS = settlement_queue.FLUSH_SECONDS = 30.0
 
 def handle(delivery):
     print(delivery.event.payload["n"], flush=True)

@@ -20,13 +20,13 @@ from pydantic import BaseModel
 
 import restante_agent as sdk
 from restante.inbox.runs import load_runs
-from restante_agent._internal import jsontext
-from restante_agent._internal.jsontext import MAX_DEPTH
+from restante_agent import _json
+from restante_agent._json import MAX_DEPTH
 from restante_agent.resources import Calls
 from restante_agent.types.claims import HandlerOutcome
 from restante_agent.webhook import Delivery as WebhookDelivery
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
-from restante_agent.worker import journal as storage
+from restante_agent.worker import journal
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
@@ -269,10 +269,10 @@ def test_exec_command_reports_progress(real_server: Server, tmp_path: Path) -> N
 @pytest.mark.parametrize("text", EXACT)
 def test_record_keeps_a_result_byte_for_byte(tmp_path: Path, text: str) -> None:
     with closing(Journal(tmp_path / "record.sqlite3")) as finished:
-        finished.add("evt_1", jsontext.loads_exact(text.encode()))
+        finished.add("evt_1", _json.loads_exact(text.encode()))
         known = finished.find("evt_1")
     assert known is not None
-    assert jsontext.dumps([known.result]) == f"[{text}]".encode()
+    assert _json.dumps([known.result]) == f"[{text}]".encode()
 
 
 @pytest.mark.slow
@@ -366,7 +366,7 @@ def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_p
 def test_record_bounds_the_total_size_of_large_results(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(storage, "LARGE_TOTAL_BYTES", 20_000)
+    monkeypatch.setattr(journal, "LARGE_TOTAL_BYTES", 20_000)
     finished = Journal(tmp_path / "record.sqlite3")
     finished.add("small", 0)
     for name in "abc":

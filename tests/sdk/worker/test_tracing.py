@@ -25,7 +25,7 @@ from restante_agent import (
     NotFound,
     Reject,
 )
-from restante_agent._internal import tracing
+from restante_agent.protocol import tracing
 from tests.sdk.agents import make_agent
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET

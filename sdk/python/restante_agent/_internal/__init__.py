@@ -1,1 +1,1 @@
-"""Private helpers that the other packages share. They import only `restante_agent.errors`."""
+"""Private helpers that the other packages share."""

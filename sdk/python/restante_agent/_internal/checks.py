@@ -19,6 +19,10 @@ class HandlerDidNotRun(ConfigurationError):
     """Calling a handler only created a coroutine or a generator."""
 
 
+class OptionError(ConfigurationError):
+    """The options of a command contradict each other. The command then shows its usage."""
+
+
 def call_with_usage(method: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call the function behind a client's method. If the arguments do not fit, show its usage."""
     try:

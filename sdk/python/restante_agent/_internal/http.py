@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, TypeAlias, TypeVar
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.errors import RestanteError, UnexpectedResponse, Unreachable, get_retry_after
 
 T = TypeVar("T")
@@ -187,7 +187,7 @@ def get_connection_error(reply: Reply) -> Unreachable:
 def parse_json_body(response: Response) -> Any:
     """Return the JSON body of a response. Raises UnexpectedResponse if it is not JSON."""
     try:
-        return jsontext.loads(response.content)
+        return _json.loads(response.content)
     except ValueError as error:
         content_type = response.headers.get("content-type", "no content type")
         raise UnexpectedResponse(

@@ -1,10 +1,11 @@
-"""Escaping the SDK's log records, because an error can quote a sender's text."""
+"""Log records and printed text. Both are escaped, because an error can quote a sender's text."""
 
 from __future__ import annotations
 
 import logging
+import sys
 
-from restante_agent._internal.jsontext import escape_controls, escape_lines
+from restante_agent._json import escape_controls, escape_lines
 
 
 def install_log_filter() -> None:
@@ -20,3 +21,7 @@ def _escape_record(record: logging.LogRecord) -> bool:
         if (escaped := escape_lines(trace)) != trace:
             record.exc_text = escaped
     return True
+
+
+def print_text(text: str, *, stderr: bool = False) -> None:
+    print(escape_controls(text), file=sys.stderr if stderr else sys.stdout, flush=True)

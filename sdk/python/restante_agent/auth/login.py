@@ -15,7 +15,7 @@ from random import Random
 from typing import Any
 from urllib.parse import urlsplit
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.http import (
     Exchange,
     Pause,
@@ -129,7 +129,7 @@ def log_in(
         raise UnexpectedResponse(
             f"The server issued a login for {agent_id}, but you requested {client_id}."
         )
-    name = jsontext.loads(response.content).get("agent_name")
+    name = _json.loads(response.content).get("agent_name")
     if agent_name not in (None, name):
         with suppress(OAuthError, *TRANSIENT_ERRORS):
             yield from _revoke(endpoints, tokens)
@@ -414,7 +414,7 @@ def _read_if_possible(store: SavedLogin) -> StoredTokens | None:
 def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> StoredTokens:
     """Return the tokens in a response received at `now`. A new refresh token is optional."""
     token = parse_token(response)
-    refresh_token = jsontext.loads(response.content).get("refresh_token", previous.refresh_token)
+    refresh_token = _json.loads(response.content).get("refresh_token", previous.refresh_token)
     if not isinstance(refresh_token, str) or not refresh_token:
         raise UnexpectedResponse("The token endpoint did not return a refresh token.")
     expires_at = now + (token.expires_at - response.received_at)
@@ -427,9 +427,7 @@ def _read_subject(access_token: str) -> str:
     """Return the `sub` claim (RFC 9068), unverified because the token came straight from the server."""
     try:
         claims = access_token.split(".")[1]
-        return str(
-            jsontext.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"]
-        )
+        return str(_json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"])
     except (ValueError, IndexError, KeyError, TypeError) as error:
         raise UnexpectedResponse("The access token has no subject.") from error
 
@@ -443,7 +441,7 @@ def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
         raise _get_error(reply)
     with suppress(ValueError):
         if reply.status == 200:
-            return dict(jsontext.loads(reply.content))
+            return dict(_json.loads(reply.content))
     raise UnexpectedResponse(
         f"The server did not return {expected}. Check that the URL is a Restante server."
     )

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.http import Response, Signer, SigningKey
 from restante_agent.errors import UnexpectedResponse
 
@@ -94,8 +94,8 @@ class IssuedKey:
 def parse_issued_key(response: Response, now: float) -> IssuedKey:
     """Return the key in a response received at `now`. Its lifetime uses only the server's clock."""
     try:
-        body = jsontext.loads(response.content)
-        expires_at = jsontext.parse_timestamp(body["expires_at"]).timestamp()
+        body = _json.loads(response.content)
+        expires_at = _json.parse_timestamp(body["expires_at"]).timestamp()
         key_id, secret = str(body["key_id"]), str(body["secret"])
     except (ValueError, KeyError, TypeError) as error:
         raise UnexpectedResponse("The server's response does not contain a signing key.") from error

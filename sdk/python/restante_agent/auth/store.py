@@ -24,10 +24,14 @@ from restante_agent._internal.files import (
     sync_directory,
     write_private,
 )
+from restante_agent._internal.state_directory import (
+    check_state_directory,
+    state_directory,
+    state_root,
+)
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.encryption import EncryptionKeys, Keychain, KeySource, system_keychain
 from restante_agent.errors import ConfigurationError, LoginExpired
-from restante_agent.worker.journal import check_state_directory, state_directory, state_root
 
 ANY_AGENT = "restante-agent"
 """The OAuth client ID for a login whose agent the member chooses."""

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.http import Response, Send
 from restante_agent.errors import (
     InvalidClient,
@@ -78,7 +78,7 @@ class Token:
 def parse_token(response: Response) -> Token:
     """Return the token in a successful response. Its lifetime counts from when the request left."""
     try:
-        body = jsontext.loads(response.content)
+        body = _json.loads(response.content)
         value, life_seconds = body["access_token"], float(body.get("expires_in", 300))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise UnexpectedResponse("The token endpoint returned 200 without a token.") from error
@@ -117,7 +117,7 @@ def parse_oauth_error(response: Response) -> RestanteError:
     A gateway's JSON, such as ``{"error": "Forbidden"}``, is not an OAuth error.
     """
     try:
-        body = jsontext.loads(response.content)
+        body = _json.loads(response.content)
         code, text = str(body["error"]), str(body.get("error_description") or "")
     except (ValueError, KeyError, TypeError, AttributeError):
         code = text = ""

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
@@ -28,7 +29,6 @@ from restante_agent.cli.output import (
     print_fields,
     print_json,
     print_table,
-    print_text,
     to_json_text,
 )
 from restante_agent.client import Client

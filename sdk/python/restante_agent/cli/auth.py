@@ -16,12 +16,13 @@ import click
 
 from restante_agent._internal import clock
 from restante_agent._internal.http import Exchange
+from restante_agent._internal.logs import print_text
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
 from restante_agent.auth.store import ANY_AGENT, SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection
-from restante_agent.cli.output import print_json, print_table, print_text
+from restante_agent.cli.output import print_json, print_table
 from restante_agent.errors import ConfigurationError, LoginBusy, LoginExpired
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport

@@ -12,14 +12,15 @@ from urllib.parse import quote_plus
 import click
 
 from restante_agent._internal.files import make_private_directory, write_private
+from restante_agent._internal.logs import print_text
+from restante_agent._internal.state_directory import check_state_directory, state_root
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.store import SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
-from restante_agent.cli.output import print_json, print_text
+from restante_agent.cli.output import print_json
 from restante_agent.errors import ConfigurationError
 from restante_agent.interactive.configurations import HARNESSES, AgentCommands, join_command
 from restante_agent.protocol.network import CA_FILE_VARIABLE, HEADERS_VARIABLE, find_route
-from restante_agent.worker.journal import check_state_directory, state_root
 
 _NEXT_STEPS = {
     "claude": "Start Claude Code. It wakes when an event arrives, and calls the restante tools"

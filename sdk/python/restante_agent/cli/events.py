@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from restante_agent._internal import clock
+from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
@@ -24,7 +25,7 @@ from restante_agent.cli.options import (
     timestamp,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table, print_text
+from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table
 from restante_agent.client import BlockingAdapter, Client, run_blocking
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
@@ -53,7 +54,7 @@ generation_option = click.option(
 @click.command()
 @pass_connection
 @json_option
-@event_options
+@event_options()
 @causation_option
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed."

@@ -13,8 +13,9 @@ from typing import Any
 import click
 
 from restante_agent._internal.http import NO_RETRY
-from restante_agent.cli.env_file import env_file_option
-from restante_agent.cli.listen_help import ListenCommand
+from restante_agent._internal.logs import print_text
+from restante_agent.cli.env_file import env_file_option, get_env_files
+from restante_agent.cli.listen_options import ListenCommand, harness_options, result_options
 from restante_agent.cli.options import (
     Connection,
     json_option,
@@ -22,8 +23,7 @@ from restante_agent.cli.options import (
     pass_connection,
     projects_option,
 )
-from restante_agent.cli.output import print_text
-from restante_agent.harnesses.options import HarnessOptions, harness_options
+from restante_agent.harnesses.options import HarnessOptions
 from restante_agent.listener.child_process import TIMEOUT_SECONDS
 from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler
@@ -32,10 +32,7 @@ from restante_agent.listener.event_filter import EventFilter, SkipCounter
 from restante_agent.listener.processes import (
     parse_command,
 )
-from restante_agent.listener.results.options import (
-    ResultOptions,
-    result_options,
-)
+from restante_agent.listener.results.options import ResultOptions
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types.claims import Ack
 from restante_agent.worker.actions import Action
@@ -184,7 +181,9 @@ def listen(
     For details, see /docs/reference/listen on your server.
     """  # noqa: D301 - Click reads the backspace character
     harness = HarnessOptions.take(options)
-    results = ResultOptions.take(options, harness)
+    results = ResultOptions.take(
+        options, harness.harness if harness else None, can_ask=bool(harness and harness.can_ask)
+    )
     _check_handler_choice(command, harness, print_events=print_events, fenced=fenced)
     if print_events and (connection.as_json or results.on_result or results.confirm):
         raise click.UsageError("--print cannot be combined with --json, --on-result or --confirm.")
@@ -214,6 +213,7 @@ def listen(
                 run_seconds,
                 inbox=results.find_tool_inbox(client),
                 hide_tokens=bool(results.on_result),
+                env_files=get_env_files(click.get_current_context()),
             )
             handler = harness.add_review(built, client, filter_environ)
             writable = built.harness.writable

@@ -7,7 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from json import JSONDecodeError
 from pathlib import Path
@@ -15,18 +15,18 @@ from typing import Any
 
 import click
 
-from restante_agent._internal import jsontext
-from restante_agent._internal.jsontext import parse_result
-from restante_agent._internal.urls import validate_base_url
-from restante_agent.auth.store import SavedLogin, choose_login, find_login, list_logins
-from restante_agent.cli.output import exit_with_error, print_json, print_text
-from restante_agent.client import AsyncClient, Client
+from restante_agent import _json
+from restante_agent._connection import ConnectionSettings
+from restante_agent._internal.checks import OptionError
+from restante_agent._internal.logs import print_text
+from restante_agent._json import parse_result
+from restante_agent.cli.output import exit_with_error, print_json
+from restante_agent.client import Client
 from restante_agent.errors import (
-    ConfigurationError,
-    InsufficientScope,
-    InvalidClient,
     RestanteError,
 )
+
+Decorator = Callable[[Callable[..., None]], Callable[..., None]]
 
 _STRING_HINT = "A string needs quotes, as in '\"text\"'."
 _OBJECT_HINT = """Pass an object such as '{"text": "Hello"}'."""
@@ -72,40 +72,11 @@ idempotency_option = click.option(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Connection:
+@dataclass(frozen=True)
+class Connection(ConnectionSettings):
     """The server, credentials and output format that a command was given."""
 
-    url: str | None
-    client_id: str | None
-    secret: str | None = field(repr=False)
-    secret_file: Path | None
-    state_dir: Path | None
-    as_json: bool
-    proxy: str | None = field(default=None, repr=False)
-    ca_file: str | None = None
-
-    @property
-    def has_secret(self) -> bool:
-        """Whether a client secret is set. Without one, commands use a stored login."""
-        return self.secret_file is not None or bool(self.secret)
-
-    def client(self, **options: Any) -> Client:
-        return Client(**self._get_credentials(), **self._get_options(), **options)
-
-    def async_client(self, **options: Any) -> AsyncClient:
-        return AsyncClient(**self._get_credentials(), **self._get_options(), **options)
-
-    def find_login(self) -> SavedLogin:
-        return find_login(self.url, self.client_id, base=self.state_dir)
-
-    def require_url(self) -> str:
-        if not self.url:
-            raise ConfigurationError(
-                "The server's URL is missing. Set RESTANTE_URL or pass --url, such as"
-                " http://127.0.0.1:8000."
-            )
-        return self.url
+    as_json: bool = False
 
     def print_result(self, value: Any, text: str) -> None:
         """Print `value` if --json was given, and `text` otherwise."""
@@ -113,53 +84,6 @@ class Connection:
             print_json(value)
         else:
             print_text(text)
-
-    def suggest_fix(self, error: RestanteError) -> str:
-        """Return advice for a wrong secret or a login that lacks a scope, or an empty string."""
-        if self.has_secret and isinstance(error, InvalidClient):
-            if "suspended" in error.description:  # The server has given the reason and the remedy.
-                return ""
-            owner = os.environ.get("RESTANTE_CLIENT_ID", self.client_id)
-            if not self.secret_file and owner != self.client_id:
-                return (
-                    f"RESTANTE_CLIENT_SECRET is set, but it is not the secret of {self.client_id}. To use"
-                    " a saved login, run `unset RESTANTE_CLIENT_SECRET`. To use the secret, omit --agent."
-                )
-            # The server does not reveal whether a client is disabled or its secret is wrong.
-            return (
-                "The agent or service may be disabled or removed. If it is active, check that"
-                f" RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET belong to the server at {self.url}."
-            )
-        if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
-            return (
-                f"Grant the agent {error.required_scope}. If this login has fixed scopes, then"
-                " run `restante-agent login` again without --scope."
-            )
-        return ""
-
-    def _get_options(self) -> dict[str, Any]:
-        return {"state_dir": self.state_dir, "proxy": self.proxy, "ca_file": self.ca_file}
-
-    def _get_credentials(self) -> dict[str, Any]:
-        if not self.has_secret:
-            login = self.find_login()
-            return {"base_url": login.base_url, "login": login}
-        url = self.require_url()
-        if not self.client_id:
-            raise ConfigurationError(
-                "The client ID is missing. Set RESTANTE_CLIENT_ID or pass --client-id."
-            )
-        try:
-            secret = (
-                self.secret_file.read_text("utf-8-sig").strip() if self.secret_file else self.secret
-            )
-        except (OSError, UnicodeDecodeError) as error:
-            raise ConfigurationError(f"The --client-secret-file cannot be read: {error}") from error
-        client_id = self.client_id
-        if not client_id.startswith(("agt_", "svc_")):
-            logins = list_logins(validate_base_url(url), client_id, base=self.state_dir)
-            client_id = named.agent_id if (named := choose_login(logins)) else client_id
-        return {"base_url": url, "client_id": client_id, "client_secret": secret}
 
 
 def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
@@ -212,16 +136,23 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
         )
         try:
             command(connection, **options)
+        except OptionError as error:
+            raise click.UsageError(str(error)) from error
         except RestanteError as error:
             exit_with_error(error, as_json=connection.as_json, hint=connection.suggest_fix(error))
 
     return wrapper
 
 
-def event_options(command: Callable[..., None], *, required: bool = True) -> Callable[..., None]:
+def combine_options(*options: Decorator) -> Decorator:
+    """Return one decorator that adds these options, in this order."""
+    return lambda command: functools.reduce(lambda inner, add: add(inner), options[::-1], command)
+
+
+def event_options(*, required: bool = True) -> Decorator:
     """Add the payload and the options that `publish` and the `schedule` commands share."""
     optional_payload = click.argument("payload", type=json_payload, required=False)
-    decorators = [
+    return combine_options(
         json_argument("payload", json_payload) if required else optional_payload,
         click.option(
             "--to",
@@ -261,10 +192,7 @@ def event_options(command: Callable[..., None], *, required: bool = True) -> Cal
             help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
         ),
         report_option,
-    ]
-    for decorate in reversed(decorators):
-        command = decorate(command)
-    return command
+    )
 
 
 def json_argument(name: str, parse: Callable[[str], Any]) -> Callable[[Any], Any]:
@@ -308,7 +236,7 @@ def json_value(argument: str, hint: str = _STRING_HINT, *, allow_text: bool = Fa
     """
     try:
         value = _parse_json(_read_argument(argument), allow_text=allow_text)
-        jsontext.dumps(value)  # Rejects NaN and infinities, which Python's parser accepts.
+        _json.dumps(value)  # Rejects NaN and infinities, which Python's parser accepts.
     except JSONDecodeError as error:
         raise click.BadParameter(f"The value is not valid JSON: {error}. {hint}") from error
     except OSError as error:
@@ -352,14 +280,14 @@ def json_result(argument: str) -> Any:
 def timestamp(argument: str) -> datetime:
     """Parse an RFC 3339 timestamp with a UTC offset."""
     try:
-        return jsontext.parse_timestamp(argument)
+        return _json.parse_timestamp(argument)
     except ValueError as error:
         raise click.BadParameter(f"{error}. Use the format 2026-01-31T12:00:00Z.") from error
 
 
 def _parse_json(content: str | bytes, *, allow_text: bool) -> Any:
     try:
-        return jsontext.loads_keeping_numbers(content)
+        return _json.loads_keeping_numbers(content)
     except JSONDecodeError as error:
         if not allow_text or _JSON_START.match(error.doc):
             raise
@@ -368,7 +296,7 @@ def _parse_json(content: str | bytes, *, allow_text: bool) -> Any:
 
 def _require_object(value: Any) -> dict[str, Any]:
     if not isinstance(value, dict):
-        shown = jsontext.dumps_printable(value)
+        shown = _json.dumps_printable(value)
         raise click.BadParameter(f"Expected a JSON object, but got {shown:.60}. {_OBJECT_HINT}")
     return value
 

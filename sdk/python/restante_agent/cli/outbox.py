@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from restante_agent._internal.jsontext import format_timestamp
+from restante_agent._internal.logs import print_text
+from restante_agent._json import format_timestamp
 from restante_agent.cli.options import (
     Connection,
     env_option,
@@ -29,13 +30,7 @@ from restante_agent.cli.options import (
     pass_connection,
     publish_project_option,
 )
-from restante_agent.cli.output import (
-    exit_with_error,
-    print_fields,
-    print_json,
-    print_table,
-    print_text,
-)
+from restante_agent.cli.output import exit_with_error, print_fields, print_json, print_table
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox.schema import INSTALL_HINT, MAX_ATTEMPTS, build_ddl, get_dialect

@@ -7,8 +7,9 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from restante_agent._internal import jsontext
-from restante_agent._internal.jsontext import escape_controls
+from restante_agent import _json
+from restante_agent._internal.logs import print_text
+from restante_agent._json import escape_controls
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     ApiError,
@@ -84,12 +85,8 @@ def _is_missing_type(problem: Mapping[str, Any]) -> bool:
     return pointer.endswith("/type") and detail.startswith("is required")
 
 
-def print_text(text: str, *, stderr: bool = False) -> None:
-    print(escape_controls(text), file=sys.stderr if stderr else sys.stdout, flush=True)
-
-
 def print_json(value: Any) -> None:
-    print(jsontext.dumps_printable(value), flush=True)
+    print(_json.dumps_printable(value), flush=True)
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:

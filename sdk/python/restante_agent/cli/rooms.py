@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
@@ -19,13 +20,7 @@ from restante_agent.cli.options import (
     pass_connection,
     publish_project_option,
 )
-from restante_agent.cli.output import (
-    print_fields,
-    print_json,
-    print_table,
-    print_text,
-    to_json_text,
-)
+from restante_agent.cli.output import print_fields, print_json, print_table, to_json_text
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.types.rooms import Room
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime
-from functools import partial
 from typing import Any
 
 import click
 
+from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     event_options,
@@ -18,13 +18,7 @@ from restante_agent.cli.options import (
     pass_connection,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import (
-    print_fields,
-    print_json,
-    print_table,
-    print_text,
-    to_json_text,
-)
+from restante_agent.cli.output import print_fields, print_json, print_table, to_json_text
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.client import Client
 from restante_agent.errors import ScheduleExists
@@ -70,7 +64,7 @@ def schedule() -> None:
     default=True,
     help="Whether an occurrence cancels the schedule's earlier events that are still pending.",
 )
-@event_options
+@event_options()
 @idempotency_option
 @click.option(
     "--if-missing",
@@ -111,7 +105,7 @@ def create_schedule(
 @schedule_argument
 @click.option("--cron", callback=_require_quoted, is_eager=True, help="New cron expression.")
 @click.option("--timezone", help="New IANA time zone.")
-@partial(event_options, required=False)
+@event_options(required=False)
 def update_schedule(
     connection: Connection, reference: str, project: str | None, **fields: Any
 ) -> None:

@@ -7,13 +7,18 @@ import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, NoReturn
 
 import click
+from click.core import ParameterSource
 
 from restante_agent._internal import clock
+from restante_agent._internal.logs import print_text
+from restante_agent.cli.env_file import get_env_files
+from restante_agent.cli.listen import listen
 from restante_agent.cli.options import json_option
-from restante_agent.cli.output import exit_with_error, print_fields, print_json, print_text
+from restante_agent.cli.output import exit_with_error, print_fields, print_json
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import HEADERS_VARIABLE
@@ -27,6 +32,7 @@ MANAGERS: dict[str, Callable[[str], UserService]] = {
     "linux": SystemdService,
     "darwin": LaunchdService,
 }
+_FOREGROUND_OPTIONS = ("--until-empty", "--give-up", "--json", "--check")
 _NAME = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}"
 _EXIT_DENIED, _EXIT_UNAVAILABLE = 5, 6
 _MIN_WATCH_SECONDS, _MAX_WATCH_SECONDS = 3.0, 20.0
@@ -69,7 +75,7 @@ def install(name: str, words: tuple[str, ...], *, print_only: bool) -> None:
     """
     with _report_errors():
         target = _open_service(name)
-        plan = plan_service(words)
+        plan = parse_plan(words)
         content = target.render(plan.listener)
         if print_only:
             _check_for_printing(name, plan)
@@ -254,3 +260,24 @@ def _report_errors(*, as_json: bool = False) -> Iterator[None]:
             f"A file or folder cannot be used ({error}). Check its permissions and the disk space."
         )
         exit_with_error(ConfigurationError(text), as_json=as_json)
+
+
+def parse_plan(words: Sequence[str]) -> ServicePlan:
+    """Return the service for `[restante-agent] listen ARGS`, or raise a usage error."""
+    if words and Path(words[0]).name == "restante-agent":
+        words = words[1:]
+    if not words or words[0] != "listen":
+        raise click.UsageError(
+            "A service runs a `listen` command, as in `restante-agent service install -- listen"
+            " --exec ./handle.sh`."
+        )
+    context = listen.make_context("restante-agent listen", list(words[1:]))
+    for parameter in listen.params:
+        source = context.get_parameter_source(parameter.name or "")
+        if parameter.opts[0] in _FOREGROUND_OPTIONS and source is ParameterSource.COMMANDLINE:
+            raise click.UsageError(
+                f"{parameter.opts[0]} is for a listener that exits, but a service keeps running."
+                " Remove the option."
+            )
+    loaded = {name for names in get_env_files(context).values() for name in names}
+    return plan_service(words[1:], context.params, loaded)

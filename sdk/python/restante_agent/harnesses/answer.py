@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from contextlib import suppress
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 
 # This is narrow on purpose: an extra remark does less harm than a lost finding.
 _ANNOUNCEMENT = re.compile(
@@ -25,7 +25,7 @@ def join_answer(messages: Sequence[str]) -> str:
     """
     *earlier, answer = messages or [""]
     with suppress(ValueError):
-        if isinstance(jsontext.loads(answer), dict | list):
+        if isinstance(_json.loads(answer), dict | list):
             return answer
     for text in map(str.strip, reversed(earlier)):
         sentences = re.split(r"(?<=[.!])\s+", text)

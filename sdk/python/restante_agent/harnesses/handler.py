@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
-from restante_agent._internal.jsontext import parse_result
+from restante_agent._json import parse_result
 from restante_agent.errors import RestanteError
 from restante_agent.harnesses.approvals import EventApprovals
 from restante_agent.harnesses.base import Harness, Run

@@ -7,16 +7,19 @@ import math
 import os
 import re
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Self
 
-import click
-
+from restante_agent._connection import ConnectionSettings
+from restante_agent._internal.checks import OptionError
 from restante_agent._internal.files import make_private_directory
-from restante_agent.cli.env_file import get_env_files
-from restante_agent.cli.options import Connection
+from restante_agent._internal.state_directory import (
+    check_state_directory,
+    state_directory,
+    state_root,
+)
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.harnesses.arguments import check_arguments, pair_arguments
@@ -31,11 +34,10 @@ from restante_agent.listener.environment import select_harness_variables
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import RecordStore
 from restante_agent.protocol.network import remove_headers
-from restante_agent.worker.journal import check_state_directory, state_directory, state_root
 
 log = logging.getLogger("restante_agent")
 
-_HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
+HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
 _FOLDER_FLAGS = ("--add-dir", "--cd", "-C")
 _SECRET_FILE_VARIABLES = (
     "AWS_SHARED_CREDENTIALS_FILE",
@@ -47,77 +49,6 @@ _SECRET_FILE_VARIABLES = (
 _HARMLESS_ARGUMENT = re.compile(
     r"(-m|--(model|fallback-model|effort|max-[\w-]+|disallowed[\w-]+))=|(-c|--config)=model\w*="
 )
-_OPTIONS = (
-    click.option(
-        "--harness",
-        type=click.Choice(list(_HARNESSES)),
-        help="Run your installed Claude Code or Codex, and store its answer as the result.",
-    ),
-    click.option("--prompt", help="Instructions for the harness. The event follows them."),
-    click.option(
-        "--prompt-file",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
-        help="File that contains the prompt.",
-    ),
-    click.option(
-        "--review",
-        metavar="OWNER/REPO",
-        type=Repository.parse,
-        help="Check out and review the pull requests of this repository on GitHub, Gitea or "
-        "Forgejo. It can also be a Git URL. A prompt adds your own rules.",
-    ),
-    click.option(
-        "--trust",
-        multiple=True,
-        metavar="LOGIN",
-        help="With --review, also trust this author, who is not on the repository's team. Can be "
-        "repeated.",
-    ),
-    click.option(
-        "--folder",
-        type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-        help="Folder that the harness works in. Default: an empty folder.",
-    ),
-    click.option(
-        "--tools",
-        metavar="LIST",
-        help="Tools of the harness, such as Read,Grep,Edit for Claude Code or shell for Codex. "
-        "Default: none.",
-    ),
-    click.option(
-        "--mcp-config",
-        type=click.Path(exists=True, dir_okay=False, path_type=Path),
-        multiple=True,
-        callback=lambda _context, _option, paths: _take_one_file(paths),
-        help="JSON file whose `mcpServers` the harness may use. Keep it outside the folder.",
-    ),
-    click.option(
-        "--folder-instructions",
-        is_flag=True,
-        default=None,
-        help="Load the folder's CLAUDE.md or AGENTS.md and its skills. Use it only for a folder "
-        "whose files you trust.",
-    ),
-    click.option(
-        "--max-cost",
-        type=float,
-        metavar="USD",
-        help="Stop a run of Claude Code at this cost, and move its event to quarantine.",
-    ),
-    click.option(
-        "--harness-arg",
-        multiple=True,
-        metavar="ARG",
-        help="Extra argument for the harness, as in --harness-arg=--model=sonnet. Can be repeated.",
-    ),
-)
-
-
-def harness_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options that `HarnessOptions.take` reads."""
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,24 +75,24 @@ class HarnessOptions:
             return cls(**values)
         for name, value in values.items():
             if value not in (None, ()):
-                raise click.UsageError(f"--{name.replace('_', '-')} needs --harness.")
+                raise OptionError(f"--{name.replace('_', '-')} needs --harness.")
         return None
 
     def __post_init__(self) -> None:
         check_arguments(self.harness, self.harness_arg)
         self._check_max_cost()
         if self.trust and not self.review:
-            raise click.UsageError("--trust needs --review OWNER/REPO.")
+            raise OptionError("--trust needs --review OWNER/REPO.")
         if self.review and (self.folder or self.folder_instructions):
-            raise click.UsageError(
+            raise OptionError(
                 "--review uses its own folder, and does not trust a pull request's instructions."
                 " Remove --folder and --folder-instructions, and pass your rules in --prompt-file."
             )
         if self.folder_instructions and self.folder is None:
-            raise click.UsageError("--folder-instructions needs --folder DIR.")
+            raise OptionError("--folder-instructions needs --folder DIR.")
         prompt_count = (self.prompt is not None) + (self.prompt_file is not None)
         if prompt_count > 1 or not (prompt_count or self.review):
-            raise click.UsageError("--harness needs either --prompt TEXT or --prompt-file FILE.")
+            raise OptionError("--harness needs either --prompt TEXT or --prompt-file FILE.")
 
     @property
     def can_ask(self) -> bool:
@@ -170,13 +101,14 @@ class HarnessOptions:
 
     def build_handler(
         self,
-        connection: Connection,
+        connection: ConnectionSettings,
         client: Client,
         environ: Mapping[str, str],
         timeout_seconds: float,
         *,
         inbox: ApprovalInbox | None,
         hide_tokens: bool,
+        env_files: Iterable[Path],
     ) -> HarnessHandler:
         """Return the handler. Raises ConfigurationError if it could not handle any event."""
         prompt = self._read_prompt()
@@ -186,7 +118,7 @@ class HarnessOptions:
         folder = self.folder or state / "workspace"
         added = [folder / value for flag, value in self._list_arguments() if flag in _FOLDER_FLAGS]
         folders = [folder, *(path.resolve() for path in added)]
-        secrets = [state, *_list_secrets(connection, environ)]
+        secrets = [state, *_list_secrets(connection, environ), *env_files]
         _check_secrets(folders, secrets)
         with check_state_directory(state):
             make_private_directory(state)
@@ -198,7 +130,7 @@ class HarnessOptions:
         for path in filter(None, (*secrets, connection.ca_file)):
             writable.check_path("A file with the listener's settings", Path(str(path)))
         self._check_inputs(writable, folder)
-        harness = _HARNESSES[self.harness](
+        harness = HARNESSES[self.harness](
             folder=folder,
             tools=self._list_tools(),
             mcp=mcp,
@@ -230,18 +162,16 @@ class HarnessOptions:
         if self.max_cost is None:
             return
         if self.harness != "claude":
-            raise click.UsageError(
+            raise OptionError(
                 "--max-cost needs --harness claude, because Codex reports no cost. Limit a run"
                 " with --timeout instead."
             )
         if not 0 < self.max_cost < math.inf:
-            raise click.UsageError(
+            raise OptionError(
                 f"--max-cost is {self.max_cost:g}. Use an amount above 0, such as 2.50."
             )
         if "--max-budget-usd" in dict(self._list_arguments()):
-            raise click.UsageError(
-                "--harness-arg=--max-budget-usd overrides --max-cost. Remove it."
-            )
+            raise OptionError("--harness-arg=--max-budget-usd overrides --max-cost. Remove it.")
 
     def _read_prompt(self) -> str:
         try:
@@ -286,19 +216,12 @@ class HarnessOptions:
                 log.warning("Leaving %r out of PATH, because the model may change it.", entry)
 
 
-def _take_one_file(paths: tuple[Path, ...]) -> Path | None:
-    if len(paths) > 1:
-        raise click.BadParameter("It can be used only once. Put all servers in one file.")
-    return paths[0] if paths else None
-
-
-def _list_secrets(connection: Connection, environ: Mapping[str, str]) -> list[Path]:
+def _list_secrets(connection: ConnectionSettings, environ: Mapping[str, str]) -> list[Path]:
     """Return the files and folders with the credentials of the listener and of its programs."""
     paths = (
         state_root(connection.state_dir),
         connection.secret_file,
-        *get_env_files(click.get_current_context()),
-        *(harness.find_home(environ) for harness in _HARNESSES.values()),
+        *(harness.find_home(environ) for harness in HARNESSES.values()),
         Path.home() / ".claude.json",
         *map(environ.get, _SECRET_FILE_VARIABLES),
     )

@@ -12,9 +12,8 @@ from pathlib import Path
 from threading import Lock
 from typing import Any
 
-import click
-
-from restante_agent._internal import jsontext
+from restante_agent import _json
+from restante_agent._internal.checks import OptionError
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.forges.forge import FORGE_NAMES, REPOSITORY_NAME, Forge, find_forge
@@ -61,22 +60,22 @@ class Repository:
         """Read OWNER/REPO, or a Git URL or absolute path that ends with it.
 
         Raises:
-            click.BadParameter: The text is invalid, or Git is not installed.
+            OptionError: The text is invalid, or Git is not installed.
 
         """
         if re.match(r"https?://[^/]*@", text):
-            raise click.BadParameter(
+            raise OptionError(
                 "The URL must not contain a password or token. Run `gh auth setup-git`, or set"
                 " GITEA_TOKEN or FORGEJO_TOKEN."
             )
         name = "/".join(re.split(r"[/:\\]", text.rstrip("/").removesuffix(".git"))[-2:])
         is_location = ":" in text or Path(text).is_absolute()
         if not REPOSITORY_NAME.fullmatch(name if is_location else text):
-            raise click.BadParameter(
+            raise OptionError(
                 f"{text!r} is no repository. Pass OWNER/REPO, or a Git URL that ends with it."
             )
         if shutil.which("git") is None:
-            raise click.BadParameter("Git is missing. Install it, or add its folder to PATH.")
+            raise OptionError("Git is missing. Install it, or add its folder to PATH.")
         return cls(name, text if is_location else None)
 
 
@@ -183,7 +182,7 @@ def _add_omissions(result: object, diff: Diff) -> object:
     )
     if not notes:
         return result
-    return notes + (result if isinstance(result, str) else jsontext.dumps(result).decode())
+    return notes + (result if isinstance(result, str) else _json.dumps(result).decode())
 
 
 def _iter_denied(harness: Harness) -> Iterator[str]:

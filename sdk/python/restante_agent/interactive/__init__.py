@@ -1,1 +1,1 @@
-"""Connecting a harness, such as Claude Code or Codex, to an inbox, and waking it for events."""
+"""Connecting an interactive session of Claude Code or Codex to an inbox, and waking it for events."""

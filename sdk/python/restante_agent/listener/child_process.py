@@ -13,9 +13,9 @@ from pathlib import Path
 from threading import Lock, Thread, Timer
 from typing import IO
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS, Stopwatch
-from restante_agent._internal.jsontext import parse_result
+from restante_agent._json import parse_result
 from restante_agent.listener.processes import (
     NEW_PROCESS_GROUP,
     ProcessTree,
@@ -193,7 +193,7 @@ class ChildProcess:
         while line := pipe.readline(8192):
             self._stderr.append(line)
             # The command may repeat a sender's text.
-            sys.stderr.write(jsontext.escape_lines(self._decode_error(line)))
+            sys.stderr.write(_json.escape_lines(self._decode_error(line)))
             sys.stderr.flush()
 
 

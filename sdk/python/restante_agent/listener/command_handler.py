@@ -6,7 +6,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.errors import ConfigurationError
 from restante_agent.listener.child_process import ChildProcess
@@ -46,7 +46,7 @@ class CommandHandler:
         text = (
             render_untrusted(event)
             if self.fenced
-            else escape_markup(jsontext.dumps({**event.raw, **self.added_fields}).decode())
+            else escape_markup(_json.dumps({**event.raw, **self.added_fields}).decode())
         )
         environ = {**self.environ, **_event_variables(delivery, self.wait_socket.address)}
         try:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from threading import Lock
 
-from restante_agent._internal.jsontext import escape_controls
+from restante_agent._json import escape_controls
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler

@@ -12,7 +12,7 @@ from functools import partial
 from threading import Thread
 from typing import Any, TypeVar
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.client import Client
 from restante_agent.errors import (
@@ -208,7 +208,7 @@ class EventQuestions:
                 self._delivery.raise_if_stopped()
 
     def _find_or_publish(self, payload: dict[str, Any]) -> str:
-        call = hash_json([*self._question.recipients, jsontext.loads(jsontext.dumps(payload))])
+        call = hash_json([*self._question.recipients, _json.loads(_json.dumps(payload))])
         earlier = self._store.get(self._key)
         is_recent = time.time() - earlier.get("asked_at", 0) < REUSE_SECONDS
         if earlier.get("call") == call and is_recent:

@@ -15,13 +15,13 @@ from typing import NoReturn
 
 import anyio
 
-from restante_agent.cli.options import Connection
+from restante_agent._connection import ConnectionSettings
+from restante_agent._internal.state_directory import consumer_name, state_directory
 from restante_agent.interactive.sessions import Caller
 from restante_agent.mcp.lease_keeper import LeaseKeeper
 from restante_agent.mcp.offline import SavedCatalog
 from restante_agent.mcp.proxy import TOOL_RETRY, Proxy
 from restante_agent.mcp.watchdog import Watchdog
-from restante_agent.worker.journal import consumer_name, state_directory
 
 CHECK_SECONDS = 0.25
 
@@ -39,7 +39,7 @@ class ProxyOptions:
 
 @asynccontextmanager
 async def open_proxy(
-    connection: Connection, options: ProxyOptions, write: Callable[[bytes], Awaitable[None]]
+    connection: ConnectionSettings, options: ProxyOptions, write: Callable[[bytes], Awaitable[None]]
 ) -> AsyncIterator[Proxy]:
     """Yield a proxy that passes its messages to `write`, and release its leases afterwards.
 
@@ -85,7 +85,7 @@ async def open_proxy(
                     await leases.close()
 
 
-async def serve_stdio(connection: Connection, options: ProxyOptions) -> NoReturn:
+async def serve_stdio(connection: ConnectionSettings, options: ProxyOptions) -> NoReturn:
     """Run the proxy until the client is gone, then release its leases and exit the process.
 
     The client is gone when stdin ends, stdout has no reader, the parent process has exited, or

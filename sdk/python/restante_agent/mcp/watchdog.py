@@ -18,16 +18,16 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import fields
 from io import FileIO
 from pathlib import Path
 
 import anyio
 import filelock
 
+from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.clock import elapsed_seconds, sleep
 from restante_agent._internal.http import NO_RETRY
-from restante_agent.cli.options import Connection
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
 from restante_agent.listener.processes import NEW_PROCESS_GROUP
 
@@ -54,7 +54,12 @@ class Watchdog:
     """The proxy's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
 
     def __init__(
-        self, connection: Connection, directory: Path, *, scope: str | None, lease_seconds: int
+        self,
+        connection: ConnectionSettings,
+        directory: Path,
+        *,
+        scope: str | None,
+        lease_seconds: int,
     ) -> None:
         self._connection, self._directory = connection, directory
         self._scope, self._lease_seconds = scope, lease_seconds
@@ -95,7 +100,10 @@ class Watchdog:
                 **NEW_PROCESS_GROUP,
             )
             # Sent through the pipe, because other users can read a command line.
-            job = [asdict(self._connection), consumer, self._scope, self._lease_seconds]
+            settings = {
+                f.name: getattr(self._connection, f.name) for f in fields(ConnectionSettings)
+            }
+            job = [settings, consumer, self._scope, self._lease_seconds]
             self._send(json.dumps(job, default=str).encode() + b"\n")
         if hasattr(os, "fork"):
             self._launcher.wait()
@@ -143,7 +151,9 @@ def main() -> None:
     options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])
-    with Connection(**options).client(scope=scope, retry=NO_RETRY, read_seconds=5.0) as client:
+    with ConnectionSettings(**options).client(
+        scope=scope, retry=NO_RETRY, read_seconds=5.0
+    ) as client:
         if DISMISSED in sys.stdin.buffer:
             return
         expires_at = elapsed_seconds() + lease_seconds

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from sqlalchemy import text
 
-from restante_agent._internal.jsontext import escape_controls
+from restante_agent._json import escape_controls
 from restante_agent.errors import ConfigurationError, InsufficientScope, RestanteError
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
 from restante_agent.outbox.failures import InvalidRowText

@@ -24,7 +24,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from restante_agent._internal.clock import SLICE_SECONDS
-from restante_agent._internal.jsontext import escape_controls
+from restante_agent._json import escape_controls
 from restante_agent.errors import RestanteError, get_retry_after
 from restante_agent.outbox.batch import Batch
 from restante_agent.outbox.database import Database

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.client import run_blocking
 from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
@@ -237,8 +237,8 @@ def _build_row(
         publication = fill_in_cause([publication], get_handler_context().causation_id)[0].as_json()
     if isinstance(publication, Mapping):
         key = publication.get("idempotency_key") if key is None else key
-        publication = jsontext.dumps(
-            jsontext.to_json_value(normalize_recipients(publication), "publication")
+        publication = _json.dumps(
+            _json.to_json_value(normalize_recipients(publication), "publication")
         )
     if isinstance(publication, bytes):
         publication = publication.decode()

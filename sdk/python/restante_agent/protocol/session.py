@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
 
-from restante_agent._internal import jsontext, tracing
+from restante_agent import _json
 from restante_agent._internal.http import (
     NO_RETRY,
     Authorize,
@@ -52,6 +52,7 @@ from restante_agent.errors import (
     Unreachable,
     parse_error,
 )
+from restante_agent.protocol import tracing
 
 log = logging.getLogger("restante_agent")
 
@@ -290,7 +291,7 @@ class ApiSession:
         if (traceparent := tracing.get_traceparent()) is not None:
             headers[tracing.TRACEPARENT] = traceparent
         encoded = request.content or request.rpc_message
-        content = encoded if request.body is None else jsontext.dumps(request.body)
+        content = encoded if request.body is None else _json.dumps(request.body)
         if content is not None:
             headers["content-type"] = "application/json"
         query = f"?{urlencode(request.query)}" if request.query else ""

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import Request, Response, parse_json_body
-from restante_agent._internal.jsontext import loads_keeping_numbers, to_json_value
+from restante_agent._json import loads_keeping_numbers, to_json_value
 from restante_agent.errors import ApiError, StaleClaim, UnexpectedResponse, build_api_error
 from restante_agent.resources.base import Call, CallBuilder, build_parser, is_replayed
 from restante_agent.resources.publishing import (

@@ -1,1 +1,1 @@
-"""The `service` commands, which run a listener under systemd or launchd."""
+"""Running a listener under systemd or launchd."""

@@ -15,13 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-import click
-from click.core import ParameterSource
-
+from restante_agent._internal.state_directory import state_root
 from restante_agent.auth.encryption import KEY_VARIABLE, KeySource
 from restante_agent.auth.store import find_login
-from restante_agent.cli.env_file import get_env_files
-from restante_agent.cli.listen import listen
 from restante_agent.errors import ConfigurationError, LoginExpired
 from restante_agent.forges.forge import FORGES
 from restante_agent.harnesses.codex import find_provider_variables
@@ -30,13 +26,11 @@ from restante_agent.listener import environment
 from restante_agent.listener.paths import read_interpreter
 from restante_agent.protocol.network import HEADERS_VARIABLE, PROXY_VARIABLES
 from restante_agent.service import stable_paths
-from restante_agent.worker.journal import state_root
 
 STOP_MARGIN_SECONDS = 40
 """How long a listener gets after --drain to stop its commands and release their events."""
 _MAX_DRAIN_SECONDS = 86_400
 _CHECK_TIMEOUT_SECONDS = 120
-_FOREGROUND_OPTIONS = ("--until-empty", "--give-up", "--json", "--check")
 _SECRET_VARIABLE = "RESTANTE_CLIENT_SECRET"
 
 
@@ -96,18 +90,18 @@ class ServicePlan:
     has_credentials: bool
 
 
-def plan_service(words: Sequence[str]) -> ServicePlan:
-    """Return the service for `[restante-agent] listen ARGS`, as this shell would run it.
+def plan_service(
+    arguments: Sequence[str], options: Mapping[str, Any], loaded: set[str]
+) -> ServicePlan:
+    """Return the service that runs `listen` with these arguments, as this shell would run it.
+
+    `options` are the parsed arguments, and `loaded` names the variables of --env-file.
 
     Raises:
-        click.UsageError: The arguments are invalid, or make no sense in a service.
         ConfigurationError: An argument contains a secret.
 
     """
-    arguments = _strip_command(list(words))
-    context = _parse(arguments)
-    options, has_credentials = context.params, True
-    loaded = {name for names in get_env_files(context).values() for name in names}
+    has_credentials = True
     environment.refuse_secrets(arguments, os.environ)
     shell = {name: value for name, value in os.environ.items() if value and name not in loaded}
     variables = _get_defaults() | environment.select_settings(shell)
@@ -169,29 +163,6 @@ def _describe_fragile_paths(
             found = [shutil.which(n, path=search_path) for n in read_interpreter(Path(program))]
             programs += [program, *filter(None, found)]
     return [*stable_paths.describe_temporary(paths), *stable_paths.describe_versioned(programs)]
-
-
-def _strip_command(words: list[str]) -> list[str]:
-    if words and Path(words[0]).name == "restante-agent":
-        words = words[1:]
-    if words[:1] != ["listen"]:
-        raise click.UsageError(
-            "A service runs a `listen` command, as in `restante-agent service install -- listen"
-            " --exec ./handle.sh`."
-        )
-    return words[1:]
-
-
-def _parse(arguments: Sequence[str]) -> click.Context:
-    context = listen.make_context("restante-agent listen", list(arguments))
-    for parameter in listen.params:
-        source = context.get_parameter_source(parameter.name or "")
-        if parameter.opts[0] in _FOREGROUND_OPTIONS and source is ParameterSource.COMMANDLINE:
-            raise click.UsageError(
-                f"{parameter.opts[0]} is for a listener that exits, but a service keeps running."
-                " Remove the option."
-            )
-    return context
 
 
 def _get_defaults() -> dict[str, str]:

@@ -10,7 +10,7 @@ from datetime import datetime
 from functools import cache
 from typing import Any, TypeVar
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.errors import UnexpectedResponse
 
 T = TypeVar("T")
@@ -83,7 +83,7 @@ def _build_decoder(hint: Any) -> Decoder:
     if dataclasses.is_dataclass(hint) and isinstance(hint, type):
         return lambda value: decode(hint, value)
     if hint is datetime:
-        return lambda value: jsontext.parse_timestamp(_expect(str, value))
+        return lambda value: _json.parse_timestamp(_expect(str, value))
     if hint is float:
         return lambda value: float(_number(value))
     if hint is int:

@@ -10,7 +10,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from restante_agent._internal.jsontext import escape_controls
+from restante_agent._json import escape_controls
 from restante_agent.types.decoding import decode
 from restante_agent.types.memory import MemoryEntry
 

@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.types.publishing import Publication
 
 PublicationLike = Publication | Mapping[str, Any]
@@ -73,13 +73,13 @@ def to_publication(value: object, /, **changes: Any) -> Publication:
         fields |= {f"backoff_{name}": seconds for name, seconds in fields.pop("backoff").items()}
     for name in ("available_at", "expires_at"):
         if isinstance(fields.get(name), str):
-            fields[name] = jsontext.parse_timestamp(fields[name])
+            fields[name] = _json.parse_timestamp(fields[name])
     if unknown := [name for name in fields if name not in _FIELDS]:
         raise TypeError(
             f"A Publication has no field {unknown[0]!r}. Put your own data in payload. The fields"
             f" are: {', '.join(_FIELDS)}."
         )
-    fields["payload"] = jsontext.to_json_value(fields.get("payload"), "payload")
+    fields["payload"] = _json.to_json_value(fields.get("payload"), "payload")
     if not isinstance(fields["payload"], dict):
         raise TypeError(
             f"The payload is {fields['payload']!r:.80}. Pass a JSON object, such as"

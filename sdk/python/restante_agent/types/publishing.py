@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.types.inbox import AnsweredBy
 
 
@@ -72,7 +72,7 @@ class Publication:
         for name in ("available_at", "expires_at"):
             value = getattr(self, name)
             if value is not None:
-                fields[name] = jsontext.format_timestamp(value)
+                fields[name] = _json.format_timestamp(value)
         backoff = {
             "base_seconds": self.backoff_base_seconds,
             "max_seconds": self.backoff_max_seconds,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.types.decoding import decode
 
 
@@ -67,7 +67,7 @@ def parse_frame(name: str, data: str) -> Frame:
     if kind is None:
         return UnknownFrame(name)
     try:
-        fields = jsontext.loads(data) if data else {}
+        fields = _json.loads(data) if data else {}
     except ValueError:
         fields = None
     frame: Frame = decode(kind, fields)

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from restante_agent._internal import jsontext
-from restante_agent._internal.jsontext import to_json_value
+from restante_agent import _json
+from restante_agent._json import to_json_value
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -221,7 +221,7 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
     if isinstance(result, Release):
         if result.ask is not None:
             question = to_question(result.ask)
-            jsontext.dumps(question.as_json())  # An invalid field must fail only this attempt.
+            _json.dumps(question.as_json())  # An invalid field must fail only this attempt.
             return Release(result.delay_seconds, result.error, result.outage, question)
         if result.outage is not None and result.error is None:
             return _make_outage_release(result.outage, result.delay_seconds)
@@ -348,7 +348,7 @@ def _make_reject(reason: str) -> Reject:
 
 def _make_release(delay_seconds: float | None, error: object) -> Release:
     try:
-        jsontext.dumps(delay_seconds)  # The server validates the range.
+        _json.dumps(delay_seconds)  # The server validates the range.
     except (TypeError, ValueError):
         return _fail_invalid_action("delay_seconds must be a number.")
     if error is None:
@@ -367,7 +367,7 @@ def _make_outage_release(reason: object, seconds: Any) -> Release:
     with suppress(TypeError, ValueError, OverflowError):
         if float(seconds) > 0:
             wait = min(max(float(seconds), MIN_WAIT_SECONDS), MAX_WAIT_SECONDS)
-    line = jsontext.escape_controls(" ".join(remove_colors(_to_text(reason)).split()))
+    line = _json.escape_controls(" ".join(remove_colors(_to_text(reason)).split()))
     return Release(wait, outage=_truncate(line, MAX_OUTAGE_LENGTH) or "No reason was given.")
 
 
@@ -398,7 +398,7 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
             replace(item, payload=to_json_value(item.payload, "payload"))
             for item in fill_in_cause(publish, event.event_id)
         ]
-        jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
+        _json.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
     except (AttributeError, TypeError, ValueError) as error:
         return _fail_invalid_action(f"The turn cannot be serialized as JSON: {error}")
     return Turn(
@@ -449,7 +449,7 @@ def _is_caused_by_result(action: Action, error: ApiError) -> bool:
     if any(str(item.get("pointer")).startswith("/ack/0/result") for item in details):
         return True
     limit = error.member("limit_bytes")  # The server refuses an oversized body without parsing it.
-    return isinstance(limit, int) and len(jsontext.dumps(ending.result)) > limit
+    return isinstance(limit, int) and len(_json.dumps(ending.result)) > limit
 
 
 def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Reject:
@@ -458,7 +458,7 @@ def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Rejec
         return reject_result(event_id, code, error)
     # The server's message names the limit for the whole body, not the limit for a result.
     cause = (
-        f"The result has {len(jsontext.dumps(result))} bytes, which exceeds the server's payload "
+        f"The result has {len(_json.dumps(result))} bytes, which exceeds the server's payload "
         "limit (256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
     )
     return reject_result(event_id, code, cause)

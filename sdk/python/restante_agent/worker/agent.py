@@ -29,10 +29,11 @@ from restante_agent._internal.checks import (
 )
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
 from restante_agent._internal.process_state import identify_process
+from restante_agent._internal.state_directory import consumer_name, state_directory
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.journal import Journal, consumer_name, state_directory
+from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import (
     GIVE_UP_SECONDS,
     MAX_WAITING,

@@ -9,7 +9,7 @@ from enum import StrEnum
 from threading import Event, Lock
 from typing import TYPE_CHECKING, Any
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent.errors import RestanteError
 from restante_agent.types.claims import Answer, ClaimedEvent, FailureOutcome, RunReport
@@ -227,10 +227,10 @@ class Delivery:
             ValueError: It is not a JSON object, or it is too large.
 
         """
-        plain = jsontext.to_json_value(progress, "progress")
+        plain = _json.to_json_value(progress, "progress")
         if not isinstance(plain, dict):
             raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}.")  # noqa: TRY004 - one error type for callers
-        if (size := len(jsontext.dumps(plain))) > PROGRESS_LIMIT_BYTES:
+        if (size := len(_json.dumps(plain))) > PROGRESS_LIMIT_BYTES:
             raise ValueError(
                 f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES}. Store"
                 " large state in the agent's memory."

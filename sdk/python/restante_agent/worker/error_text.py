@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 
 TRUNCATED = "[truncated]"
 MAX_TRACE_BYTES = 16 * 1024
@@ -82,7 +82,7 @@ def shorten_error(text: str, limit: int) -> str:
 def shorten_trace(trace: str) -> str:
     """Shorten a stack trace like a message, until its JSON text fits into `MAX_TRACE_BYTES`."""
     limit = MAX_TRACE_BYTES
-    while len(jsontext.dumps(text := shorten_error(trace, limit))) > MAX_TRACE_BYTES:
+    while len(_json.dumps(text := shorten_error(trace, limit))) > MAX_TRACE_BYTES:
         limit = limit * 3 // 4
     return text
 

@@ -1,15 +1,13 @@
-"""The agent's local state directory: consumer names and the journal of completed events."""
+"""The journal of completed events, which also holds the read position."""
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
-import secrets
 import sqlite3
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from io import FileIO
 from pathlib import Path
@@ -17,13 +15,10 @@ from threading import Lock
 from typing import Any
 
 import filelock
-import platformdirs
 
-from restante_agent._internal import jsontext
-from restante_agent._internal.files import FileLock
+from restante_agent import _json
 from restante_agent.errors import ConfigurationError
 
-MAX_CONSUMERS = 256
 LARGE_BYTES = 8 * 1024
 LARGE_TOTAL_BYTES = 64 * 1024 * 1024
 """Events with a result above `LARGE_BYTES` are kept up to this total, newest first."""
@@ -52,90 +47,6 @@ CREATE TABLE IF NOT EXISTS position (
     epoch TEXT NOT NULL
 );
 """
-
-
-def state_directory(base_url: str, agent_id: str, base: Path | None = None) -> Path:
-    """Return the directory for one agent on one server, below `state_root(base)`.
-
-    The name includes the server because a restored copy of a server has the same agent IDs.
-    """
-    server = hashlib.sha256(base_url.encode()).hexdigest()[:12]
-    return state_root(base) / f"{agent_id}-{server}"
-
-
-def state_root(base: Path | None = None) -> Path:
-    """Return `base`. The default is RESTANTE_STATE_DIR, or else the user's state directory."""
-    if base is not None:
-        return base
-    return Path(
-        os.environ.get("RESTANTE_STATE_DIR") or platformdirs.user_state_dir("restante-agent")
-    )
-
-
-@contextmanager
-def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str]:
-    """Reserve a consumer name for this process while the block runs.
-
-    The default name consists of the directory's ID and the first free slot. A restarted
-    worker therefore gets the same name and can find the leases of its predecessor.
-
-    Raises:
-        ConfigurationError: The directory cannot be written, the name is in use, or no slot is free.
-
-    """
-    with check_state_directory(directory):
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        name, lock = _reserve_name(directory, requested)
-    try:
-        yield name
-    finally:
-        lock.release()
-
-
-@contextmanager
-def check_state_directory(directory: Path) -> Iterator[None]:
-    """Raise the block's file system errors as a ConfigurationError that names the setting."""
-    try:
-        yield
-    except OSError as error:
-        raise ConfigurationError(
-            f"The state directory {directory} cannot be used ({error.strerror}). Set"
-            " RESTANTE_STATE_DIR to a writable directory."
-        ) from error
-
-
-def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock]:
-    """Return a consumer name and the lock that reserves it."""
-    if requested is not None:
-        digest = hashlib.sha256(requested.encode()).hexdigest()[:16]
-        lock = FileLock(directory / f"consumer-{digest}.lock")
-        if not lock.try_acquire():
-            raise ConfigurationError(
-                f"Another process already uses the consumer name {requested!r}. Choose another."
-            )
-        return requested, lock
-    installation = _get_installation_id(directory)
-    for slot in range(MAX_CONSUMERS):
-        lock = FileLock(directory / f"slot-{slot}.lock")
-        if lock.try_acquire():
-            return f"{installation}-{slot}", lock
-    raise ConfigurationError(
-        f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop one before starting"
-        " another."
-    )
-
-
-def _get_installation_id(directory: Path) -> str:
-    """Return the directory's random ID. A host name can change, and containers often share one."""
-    path = directory / "installation"
-    if not path.exists():
-        # The link is atomic, so that another process cannot read a partly written file.
-        temporary = directory / f"installation.{secrets.token_hex(6)}"
-        temporary.write_text(secrets.token_hex(6))
-        with suppress(FileExistsError):
-            os.link(temporary, path)
-        temporary.unlink()
-    return path.read_text().strip()
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,13 +115,13 @@ class Journal:
                 event_ids,
             ).fetchall()
         return {
-            event_id: CompletedEvent(None if text is None else jsontext.loads_exact(text))
+            event_id: CompletedEvent(None if text is None else _json.loads_exact(text))
             for event_id, text in rows
         }
 
     def add(self, event_id: str, result: Any, *, sync: bool = True) -> None:
         """Store an event. Until the next `sync`, it survives a killed process but not a power cut."""
-        text = b"" if result is None else jsontext.dumps(result)
+        text = b"" if result is None else _json.dumps(result)
         entry = f"\n{event_id} {text.hex()};".encode() if len(text) <= LARGE_BYTES else None
         if entry is None or not self._append_recent(entry):
             self._move_recent()

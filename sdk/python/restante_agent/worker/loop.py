@@ -36,7 +36,6 @@ from restante_agent._internal.checks import (
 from restante_agent._internal.handler_context import HandlerContext, current_handler
 from restante_agent._internal.http import NO_RETRY, RetryPolicy
 from restante_agent._internal.process_state import identify_process
-from restante_agent._internal.tracing import trace_handler
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -52,6 +51,7 @@ from restante_agent.errors import (
     UnexpectedResponse,
 )
 from restante_agent.memory import fetch_consistent_state
+from restante_agent.protocol.tracing import trace_handler
 from restante_agent.resources.requests import generate_key
 from restante_agent.types.claims import Ack, Claim, FailureOutcome, Reject, Release
 from restante_agent.types.inbox import State

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS
 from restante_agent._internal.http import NO_RETRY
 from restante_agent.client import AsyncApi
@@ -363,4 +363,4 @@ def _measure(action: Action) -> int:
         content = [error.code, error.message, error.trace, error.reference]
     elif isinstance(action, Release):
         content = action.outage
-    return ITEM_OVERHEAD_BYTES + (0 if content is None else len(jsontext.dumps(content)))
+    return ITEM_OVERHEAD_BYTES + (0 if content is None else len(_json.dumps(content)))

@@ -7,7 +7,7 @@ import pytest
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.library import message
 from restante.inbox.titles import make_title
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
@@ -76,7 +76,7 @@ def test_lists_tell_outcomes_apart(world: World, alice: Caller, bob: Caller) -> 
         alice.publish(bob)
         ack = {"claim_generation": 1, "result": {"declined": True}, "run": {"skipped": skipped}}
         path = f"A/inbox/{bob.claim()[0]['event_id']}/ack"
-        bob.post(path, content_type="application/json", data=jsontext.dumps(ack))
+        bob.post(path, content_type="application/json", data=_json.dumps(ack))
     for _ in range(2):
         alice.publish(bob, supersedes_key="k")
     browser = signed_in(world)

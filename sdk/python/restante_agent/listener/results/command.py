@@ -6,7 +6,7 @@ import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.environment import list_secret_values
@@ -23,13 +23,13 @@ class ResultCommand(CommandHandler):
 
     def deliver(self, delivery: Delivery, text: str) -> Action:
         """Run the command with a result, which is JSON text. An Ack has that result."""
-        result, value = jsontext.RawJson(text.encode()), jsontext.loads(text)
+        result, value = _json.RawJson(text.encode()), _json.loads(text)
         with tempfile.NamedTemporaryFile(dir=self.directory, suffix=".txt", delete=False) as file:
             file.write((value if isinstance(value, str) else text).encode())
         command = replace(
             self,
             environ={**self.environ, "RESTANTE_RESULT_FILE": file.name},
-            added_fields={"result": jsontext.loads_keeping_numbers(text)},
+            added_fields={"result": _json.loads_keeping_numbers(text)},
             secrets=list_secret_values(self.environ),
         )
         try:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
-from restante_agent._internal import jsontext
+from restante_agent import _json
 from restante_agent.client import Client
 from restante_agent.errors import CONTENT_ERRORS, PayloadTooLarge, RestanteError, TurnConflict
 from restante_agent.listener.questions import ApprovalInbox
@@ -83,7 +83,7 @@ class ResultHandler:
 
     def _deliver(self, delivery: Delivery, text: str, *, ask_in: ApprovalInbox | None) -> Action:
         """Deliver a result, or ask about it instead if `ask_in` is given."""
-        event, value, result = delivery.event, jsontext.loads(text), jsontext.RawJson(text.encode())
+        event, value, result = delivery.event, _json.loads(text), _json.RawJson(text.encode())
         if value is None or (isinstance(value, str) and not value.strip()):
             log.warning("The result is empty, so nothing is delivered event_id=%s", event.event_id)
             return _skip(delivery, value)
@@ -109,7 +109,7 @@ class ResultHandler:
 
         Their limits are not published. A turn checks the size before it looks for the event.
         """
-        if len(jsontext.dumps(ack.result)) > MIN_PAYLOAD_LIMIT_BYTES:
+        if len(_json.dumps(ack.result)) > MIN_PAYLOAD_LIMIT_BYTES:
             with suppress(TurnConflict):
                 self.client.turn([Settlement(_UNKNOWN_EVENT_ID, 1, ack)], projects=[project])
 
@@ -143,7 +143,7 @@ def _get_decision(answer: Answer) -> str:
 
 
 def _to_json_text(value: object) -> str:
-    return jsontext.dumps(value).decode()
+    return _json.dumps(value).decode()
 
 
 def _skip(delivery: Delivery, result: object) -> Ack:

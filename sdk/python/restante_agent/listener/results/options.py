@@ -7,14 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass, fields
 from typing import Any, Self
 
-import click
-
+from restante_agent._connection import ConnectionSettings
+from restante_agent._internal.checks import OptionError
 from restante_agent._internal.files import make_private_directory
-from restante_agent.cli.options import Connection
+from restante_agent._internal.state_directory import check_state_directory, state_directory
 from restante_agent.client import Client
 from restante_agent.errors import TRANSIENT_ERRORS
 from restante_agent.forges.api import warn_without_token
-from restante_agent.harnesses.options import HarnessOptions
 from restante_agent.listener.command_check import check_command
 from restante_agent.listener.processes import parse_command
 from restante_agent.listener.questions import MAX_WAIT_SECONDS, ApprovalInbox
@@ -24,90 +23,55 @@ from restante_agent.listener.results.store import ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.worker.actions import Action
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.journal import check_state_directory, state_directory
 
 COMMAND_TIMEOUT_SECONDS = 10 * 60
 APPROVAL_TIMEOUT_SECONDS = 12 * 60 * 60
 CONFIRM_TIMEOUT_SECONDS = 7 * 24 * 60 * 60
-_DEFAULT_INBOX = "(default)"
-_OPTIONS = (
-    click.option(
-        "--on-result",
-        metavar="COMMAND",
-        help="Command that delivers each result, which is in the file $RESTANTE_RESULT_FILE. Exit "
-        "codes have the same effect as with --exec, but a retry uses the same result.",
-    ),
-    click.option(
-        "--confirm",
-        metavar="QUESTION",
-        help="Ask a person to accept, edit or decline each result before it is delivered.",
-    ),
-    click.option(
-        "--approvals",
-        metavar="[INBOX]",
-        is_flag=False,
-        flag_value=_DEFAULT_INBOX,
-        help="Ask a person when Claude Code needs permission, instead of denying it. These questions "
-        "and those of --confirm go to INBOX, or else to the member who approved the login.",
-    ),
-    click.option(
-        "--approval-timeout",
-        type=click.IntRange(1, 4 * CONFIRM_TIMEOUT_SECONDS),
-        metavar="SECONDS",
-        help="How long a person has to answer. Default: 12 hours for a tool call, and 7 days for "
-        "--confirm.",
-    ),
-)
-
-
-def result_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options that `ResultOptions.take` reads."""
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
+DEFAULT_INBOX = "(default)"
 
 
 @dataclass(frozen=True, slots=True)
 class ResultOptions:
     """The values of these options, and the harness that they apply to."""
 
-    harness: HarnessOptions | None
+    harness: str | None
+    can_ask: bool
     on_result: str | None
     confirm: str | None
     approvals: str | None
     approval_timeout: int | None
 
     @classmethod
-    def take(cls, options: dict[str, Any], harness: HarnessOptions | None) -> Self:
+    def take(cls, options: dict[str, Any], harness: str | None, *, can_ask: bool) -> Self:
         """Remove these options from a command's arguments."""
-        return cls(harness, *(options.pop(field.name) for field in fields(cls)[1:]))
+        return cls(harness, can_ask, *(options.pop(field.name) for field in fields(cls)[2:]))
 
     def __post_init__(self) -> None:
         if self.on_result is not None:
             check_command(parse_command(self.on_result, "--on-result"), "--on-result")
         if self.confirm is not None and (not self.confirm.strip() or self.confirm.startswith("--")):
-            raise click.UsageError('--confirm needs a question, as in --confirm "Post this?".')
+            raise OptionError('--confirm needs a question, as in --confirm "Post this?".')
         if self.approval_timeout and self.approvals is None and not self.confirm:
-            raise click.UsageError("--approval-timeout needs --approvals or --confirm.")
+            raise OptionError("--approval-timeout needs --approvals or --confirm.")
         if self.approves_tools and (self.approval_timeout or 0) > MAX_WAIT_SECONDS:
-            raise click.UsageError(
+            raise OptionError(
                 f"A tool call can wait at most {MAX_WAIT_SECONDS} seconds. Lower --approval-timeout."
             )
-        names_inbox = self.confirm and self.approvals != _DEFAULT_INBOX
+        names_inbox = self.confirm and self.approvals != DEFAULT_INBOX
         if self.approvals is None or self.approves_tools or names_inbox:
             return
         if self.confirm:
-            raise click.UsageError("--approvals has no effect here. Name an inbox, or remove it.")
-        if self.harness and self.harness.harness == "claude":
-            raise click.UsageError("--approvals needs tools to approve, as in --tools Read,Edit.")
-        raise click.UsageError(
+            raise OptionError("--approvals has no effect here. Name an inbox, or remove it.")
+        if self.harness == "claude":
+            raise OptionError("--approvals needs tools to approve, as in --tools Read,Edit.")
+        raise OptionError(
             "--approvals needs --harness claude or --confirm, because only Claude Code can ask for"
             " permission."
         )
 
     @property
     def approves_tools(self) -> bool:
-        return self.approvals is not None and self.harness is not None and self.harness.can_ask
+        return self.approvals is not None and self.can_ask
 
     def find_tool_inbox(self, client: Client) -> ApprovalInbox | None:
         return self._find_inbox(client, APPROVAL_TIMEOUT_SECONDS) if self.approves_tools else None
@@ -115,7 +79,7 @@ class ResultOptions:
     def build_handler(
         self,
         handler: Callable[[Delivery], Action],
-        connection: Connection,
+        connection: ConnectionSettings,
         client: Client,
         *,
         environ: Mapping[str, str],
@@ -146,7 +110,7 @@ class ResultOptions:
         return ResultHandler(handler, client, store, self.confirm, inbox, command)
 
     def _find_inbox(self, client: Client, default_seconds: int) -> ApprovalInbox:
-        name = None if self.approvals == _DEFAULT_INBOX else self.approvals
+        name = None if self.approvals == DEFAULT_INBOX else self.approvals
         inbox = ApprovalInbox(client, name, self.approval_timeout or default_seconds)
         # A service can start before the network does. Each run checks again.
         with suppress(*TRANSIENT_ERRORS):
