@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import stat
+import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -63,21 +64,26 @@ def read_private(path: Path) -> bytes | None:
         return file.read()
 
 
-def write_private(path: Path, content: bytes) -> None:
-    """Replace a file atomically and durably, with mode 0600. The caller must exclude other writers."""
-    temporary = path.with_name(path.name + ".new")
-    temporary.unlink(missing_ok=True)
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | _NOFOLLOW | _BINARY
-    descriptor = os.open(temporary, flags, 0o600)
+def write_private(path: Path, content: bytes, *, keep_access: bool = False) -> None:
+    """Replace a file atomically and durably, with mode 0600.
+
+    With `keep_access`, an existing file keeps its own mode and owner instead.
+    """
+    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    temporary = Path(name)
     try:
         with os.fdopen(descriptor, "wb") as file:
+            if keep_access and path.exists():
+                old, new = path.stat(), temporary.stat()
+                if hasattr(os, "chown") and (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
+                    os.chown(temporary, old.st_uid, old.st_gid)
+                temporary.chmod(stat.S_IMODE(old.st_mode))
             file.write(content)
             file.flush()
             os.fsync(descriptor)
         _retry_while_open(partial(temporary.replace, path))
-    except BaseException:
+    finally:
         temporary.unlink(missing_ok=True)
-        raise
     sync_directory(path.parent)
 
 

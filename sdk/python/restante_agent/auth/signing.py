@@ -7,15 +7,14 @@ import hashlib
 import hmac
 import json
 import logging
-import os
 import secrets
-import tempfile
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
 from restante_agent import _json
+from restante_agent._internal.files import write_private
 from restante_agent._internal.http import Response, Signer, SigningKey
 from restante_agent.errors import UnexpectedResponse
 
@@ -195,9 +194,6 @@ class SigningKeyFile:
         """Replace the saved key atomically. A failure is only logged."""
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            descriptor, name = tempfile.mkstemp(dir=self.path.parent)  # Has mode 0600.
-            with os.fdopen(descriptor, "w") as file:
-                json.dump(asdict(key), file)
-            Path(name).replace(self.path)
+            write_private(self.path, json.dumps(asdict(key)).encode())
         except OSError as error:
             log.warning("Cannot save the signing key in %s: %s", self.path, error)

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import stat
-import tempfile
 import tomllib
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
@@ -17,7 +14,7 @@ from typing import Any, TypeVar
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
-from restante_agent._internal.files import sync_directory
+from restante_agent._internal.files import write_private
 from restante_agent.errors import ConfigurationError
 
 Settings = MutableMapping[str, Any]
@@ -103,7 +100,8 @@ class SettingsEdit:
 
         """
         try:
-            _replace_file(self.path.resolve(), text.encode())
+            self.path.resolve().parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            write_private(self.path.resolve(), text.encode(), keep_access=True)
         except OSError as error:
             raise ConfigurationError(
                 f"Cannot write {self.path} ({error.strerror}). Check its folder's permissions."
@@ -118,23 +116,3 @@ def ensure_section(settings: Settings, name: str, empty: T) -> T:
     if not isinstance(section, type(empty)):
         raise ValueError(f"the setting {name} has an unexpected type")  # noqa: TRY004 - invalid content
     return section
-
-
-def _replace_file(path: Path, content: bytes) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    temporary = Path(name)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            if path.exists():
-                old, new = path.stat(), temporary.stat()
-                if hasattr(os, "chown") and (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
-                    os.chown(temporary, old.st_uid, old.st_gid)
-                temporary.chmod(stat.S_IMODE(old.st_mode))
-            file.write(content)
-            file.flush()
-            os.fsync(descriptor)
-        temporary.replace(path)
-    finally:
-        temporary.unlink(missing_ok=True)
-    sync_directory(path.parent)

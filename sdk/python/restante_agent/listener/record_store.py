@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
-import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from restante_agent._internal.files import make_private_directory, sync_directory
+from restante_agent._internal.files import make_private_directory, sync_directory, write_private
 
 KEEP_SECONDS = 30 * 24 * 60 * 60
 
@@ -36,12 +34,7 @@ class RecordStore:
     def put(self, key: object, record: dict[str, Any]) -> Path:
         """Replace a record atomically and durably, and return its file."""
         make_private_directory(self._directory)
-        with tempfile.NamedTemporaryFile(dir=self._directory, delete=False) as file:
-            file.write(json.dumps(record).encode())
-            file.flush()
-            os.fsync(file.fileno())
-        path = Path(file.name).replace(self._get_path(key))
-        sync_directory(self._directory)
+        write_private(path := self._get_path(key), json.dumps(record).encode())
         return path
 
     def delete(self, key: object) -> bool:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from restante_agent._internal.files import write_private
 from restante_agent.version import __version__
 
 log = logging.getLogger("restante_agent")
@@ -39,10 +39,9 @@ class SavedCatalog:
         """Keep the instructions or the tools of a result, if it has any."""
         fields = self._fields | {name: result[name] for name in _SAVED_FIELDS if name in result}
         if fields != self._fields:
-            self._fields, draft = fields, self._path.with_suffix(f".{os.getpid()}")
+            self._fields = fields
             try:
-                draft.write_text(json.dumps(fields))
-                draft.replace(self._path)
+                write_private(self._path, json.dumps(fields).encode())
             except OSError as error:
                 log.warning("Cannot save the list of tools error=%s", error)
 
