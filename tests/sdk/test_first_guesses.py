@@ -19,7 +19,6 @@ from restante_agent import (
     AttemptFailed,
     Client,
     ConfigurationError,
-    Failure,
     Outage,
     Publication,
     PublishedEvent,
@@ -113,7 +112,7 @@ def test_client_error_names_the_remedy(client: Client, guess: Guess, remedy: str
         asyncio.run(guess(AsyncClient(client.session.base_url, AGENT, SECRET)))
 
 
-@pytest.mark.parametrize("kind", [Release, Reject, Failure, Outage, AttemptFailed])
+@pytest.mark.parametrize("kind", [Release, Reject, Outage, AttemptFailed])
 def test_outcome_can_be_returned_or_raised_with_or_without_parentheses(kind: Any) -> None:
     delivery = make_delivery()
     outcome = find_raised_outcome(kind())

@@ -57,25 +57,23 @@ if TYPE_CHECKING:
     from restante_agent._internal.http import NO_RETRY, RetryPolicy, SigningKey
     from restante_agent.auth.store import SavedLogin, find_login
     from restante_agent.client import AsyncClient, Client
+    from restante_agent.errors import Stopped
     from restante_agent.memory import MemoryView, catch_up, catch_up_async
     from restante_agent.reader import Reader
     from restante_agent.types.assignments import Assignment
     from restante_agent.types.callbacks import Callback, RemovedCallback
     from restante_agent.types.claims import (
-        Ack,
         ActiveClaims,
         Answer,
-        Ask,
         Claim,
         ClaimedEvent,
-        Failure,
-        FailureOutcome,
-        Reject,
-        Release,
         Renew,
         RunReport,
         Settlement,
         SettleResult,
+        StopReason,
+        Summary,
+        TurnResult,
     )
     from restante_agent.types.inbox import (
         AnsweredBy,
@@ -90,6 +88,16 @@ if TYPE_CHECKING:
         Stats,
     )
     from restante_agent.types.memory import MemoryChanges, MemoryEntry, MemoryWrite
+    from restante_agent.types.outcomes import (
+        Ack,
+        Ask,
+        AttemptFailed,
+        FailureOutcome,
+        Outage,
+        Reject,
+        Release,
+        Turn,
+    )
     from restante_agent.types.publishing import (
         DirectoryEntry,
         Publication,
@@ -108,27 +116,25 @@ if TYPE_CHECKING:
         Revoked,
         UnknownFrame,
     )
-    from restante_agent.types.turns import Turn, TurnResult
     from restante_agent.untrusted import render_untrusted
     from restante_agent.worker.agent import Agent, AsyncAgent
-    from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
-    from restante_agent.worker.state import Summary
+    from restante_agent.worker.delivery import Delivery
 
 else:
     # The same modules, with the slowest to import last.
     _LAZY_MODULES = (
-        "api_types.assignments",
-        "api_types.inbox",
-        "api_types.leases",
-        "api_types.memory",
-        "api_types.publishing",
-        "api_types.rooms",
-        "api_types.schedules",
-        "api_types.stream",
-        "api_types.turns",
-        "api_types.callbacks",
-        "handler_context",
-        "messages",
+        "types.assignments",
+        "types.inbox",
+        "types.claims",
+        "types.memory",
+        "types.publishing",
+        "types.rooms",
+        "types.schedules",
+        "types.stream",
+        "types.outcomes",
+        "types.callbacks",
+        "_internal.handler_context",
+        "_internal.http",
         "untrusted",
         "auth.store",
         "client",
@@ -206,7 +212,6 @@ __all__ = [
     "EventDetail",
     "EventFinal",
     "EventStatus",
-    "Failure",
     "FailureOutcome",
     "Forbidden",
     "Frame",

@@ -557,3 +557,7 @@ def get_retry_after(error: RestanteError | None) -> float | None:
     Zero counts as none, so that a proxy cannot turn the client's own backoff off.
     """
     return (error.retry_after_seconds or None) if isinstance(error, ApiError) else None
+
+
+class Stopped(RestanteError):
+    """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""

@@ -20,8 +20,12 @@ from restante_agent._internal.checks import (
 from restante_agent._internal.handler_context import caused_by
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
-from restante_agent.types.claims import ClaimedEvent, HandlerOutcome, Release
+from restante_agent.types.claims import ClaimedEvent
 from restante_agent.types.decoding import decode
+from restante_agent.types.outcomes import (
+    AttemptFailed,
+    Outage,
+)
 from restante_agent.webhook import (
     MAX_BODY_BYTES,
     ChallengeResponse,
@@ -31,15 +35,14 @@ from restante_agent.webhook import (
 )
 from restante_agent.worker.actions import (
     action_for_result,
+    find_outage,
     find_raised_outcome,
     get_ending,
     instantiate_outcome,
     reject_for_loop,
-    release_for_outage,
     replace_release,
     settle_once,
 )
-from restante_agent.worker.delivery import AttemptFailed, Outage
 from restante_agent.worker.delivery import Delivery as ClaimedDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
@@ -69,7 +72,7 @@ def handle_flask_request(
         request: Flask's `request`.
         handle: Called with each verified `Delivery`. It returns an HTTP status, or None for 204.
             Status 202 means that the application settles the event later. Any other value is a
-            result, or a `Release`, `Reject` or `Turn`: `client` sends it and the response is 202.
+            result, or an outcome such as `Release`: `client` sends it and the response is 202.
             A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
             result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
             If the loop limit has stopped its `ask`, `client` rejects the event instead.
@@ -98,21 +101,8 @@ def handle_flask_request(
         received = receiver.receive(request.method, url, dict(request.headers), body)
     except VerificationError:
         return b"", 401, {}
-    if isinstance(received, ChallengeResponse):
-        return received.body, 200, {"Content-Type": "application/json"}
-    with caused_by(received.body.get("event_id")):
-        try:
-            returned = handle(received)
-            _check_returned(returned, _USE_ASGI)
-        except Exception as error:  # noqa: BLE001 - other errors are raised again
-            if response := _respond_to_outage(error):
-                return response
-            returned = _find_outcome_or_raise(error, received, can_settle=client is not None)
-    if (status := _as_status(returned)) is not None:
-        return b"", status, {}
-    if client is None:
-        raise ConfigurationError(_NEEDS_CLIENT)
-    return b"", run_blocking(_settle(BlockingAdapter(client), received, returned)), {}
+    api = None if client is None else BlockingAdapter(client)
+    return run_blocking(_call_handler(handle, received, api, is_async=False))
 
 
 class AsgiReceiver:
@@ -168,24 +158,39 @@ class AsgiReceiver:
             )
         except VerificationError:
             return b"", 401, {}
-        if isinstance(received, ChallengeResponse):
-            return received.body, 200, {"Content-Type": "application/json"}
+        return await _call_handler(self._handle, received, self._client, is_async=True)
+
+
+async def _call_handler(
+    handle: Callable[[Delivery], object],
+    received: Delivery | ChallengeResponse,
+    client: AsyncApi | None,
+    *,
+    is_async: bool,
+) -> _Response:
+    """Return the response to a verified request. Raise an error that the server should retry."""
+    if isinstance(received, ChallengeResponse):
+        return received.body, 200, {"Content-Type": "application/json"}
+    try:
         with caused_by(received.body.get("event_id")):
-            try:
-                returned = self._handle(received)
-                if inspect.isawaitable(returned):
-                    returned = await returned
-                _check_returned(returned, "Await it in the handler.")
-            except Exception as error:  # noqa: BLE001 - other errors are raised again
-                if response := _respond_to_outage(error):
-                    return response
-                can_settle = self._client is not None
-                returned = _find_outcome_or_raise(error, received, can_settle=can_settle)
-        if (status := _as_status(returned)) is not None:
-            return b"", status, {}
-        if self._client is None:
-            raise ConfigurationError(_NEEDS_CLIENT)
-        return b"", await _settle(self._client, received, returned), {}
+            returned = handle(received)
+            if is_async and inspect.isawaitable(returned):
+                returned = await returned
+        check_handler_ran(returned, "Await it in the handler." if is_async else _USE_ASGI)
+        if isinstance(returned := instantiate_outcome(returned), Outage | AttemptFailed):
+            raise returned
+    except Exception as error:
+        if outage := find_outage(error):
+            log.warning("The webhook handler reported an outage: %s", outage.reason)
+            seconds = outage.seconds
+            return b"", 503, {"Retry-After": str(math.ceil(seconds))} if seconds else {}
+        can_settle = client is not None and received.body.get("claim_generation") is not None
+        failure = reject_for_loop(error) or (isinstance(error, AttemptFailed) and error)
+        if not (returned := find_raised_outcome(error) or (can_settle and failure)):
+            raise
+    if returned is None or (isinstance(returned, int) and 200 <= returned <= 599):
+        return b"", returned or 204, {}
+    return b"", await _settle(client, received, returned), {}
 
 
 def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -197,42 +202,9 @@ def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
     return headers
 
 
-def _check_returned(returned: object, remedy: str) -> None:
-    """Raise if the handler did not run, or if it returned an error instead of raising it."""
-    check_handler_ran(returned, remedy)
-    if isinstance(error := instantiate_outcome(returned), Outage | AttemptFailed):
-        raise error
-
-
-def _as_status(returned: object) -> int | None:
-    """Return the HTTP status that a handler's return value means, or None if it is a result."""
-    if returned is None:
-        return 204
-    return returned if isinstance(returned, int) and 200 <= returned <= 599 else None
-
-
-def _respond_to_outage(error: Exception) -> _Response | None:
-    """Return the response that pauses the callback if a handler's error is an outage."""
-    if (release := release_for_outage(error)) is None:
-        return None
-    log.warning("The webhook handler reported an outage: %s", release.outage)
-    seconds = release.delay_seconds
-    return b"", 503, {"Retry-After": str(math.ceil(seconds))} if seconds else {}
-
-
-def _find_outcome_or_raise(
-    error: Exception, delivery: Delivery, *, can_settle: bool
-) -> HandlerOutcome:
-    """Return the outcome that a handler raised, or a Reject for the loop limit. Raise other errors."""
-    if outcome := find_raised_outcome(error):
-        return outcome
-    reject = reject_for_loop(error)
-    if reject is None or not can_settle or delivery.body.get("claim_generation") is None:
-        raise error
-    return reject
-
-
-async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int:
+async def _settle(client: AsyncApi | None, delivery: Delivery, returned: object) -> int:
+    if client is None:
+        raise ConfigurationError(_NEEDS_CLIENT)
     if delivery.body.get("claim_generation") is None:
         raise ConfigurationError(
             "The webhook handler returned a result for a notification, which has no event."
@@ -240,9 +212,9 @@ async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int
         )
     claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
     if (action := action_for_result(claimed, returned)) is not None:
-        if isinstance(ending := get_ending(action), Release) and ending.outage:
-            delay = ending.delay_seconds or FIRST_WAIT_SECONDS  # No worker pauses the deliveries.
-            action = replace_release(action, Release(delay, outage=ending.outage))
+        if isinstance(ending := get_ending(action), Outage):
+            delay = ending.seconds or FIRST_WAIT_SECONDS  # No worker pauses the deliveries.
+            action = replace_release(action, Outage(ending.reason, delay))
         await settle_once(client, claimed, action)
     return 202
 

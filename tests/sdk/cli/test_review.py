@@ -24,8 +24,8 @@ from restante_agent.errors import RestanteError
 from restante_agent.forges import pull_requests
 from restante_agent.forges.forge import FORGES
 from restante_agent.harnesses.review import PullRequestReviewer, Repository
-from restante_agent.types.claims import Ack, Reject
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage
+from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
+from restante_agent.worker.delivery import Delivery
 from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.github_bodies import find_body
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from restante_agent import (
+    AttemptFailed,
     Client,
     ConfigurationError,
     CursorGone,
-    Failure,
     InvalidClient,
     NotFound,
     Publication,
@@ -152,7 +152,7 @@ def test_retried_release_is_not_reported_as_stale(inbox: FakeInbox, client: Clie
     event_id = inbox.publish()
     client.claim()
     lose_first(inbox, "/release")
-    released = client.release(event_id, 1, error=Failure("boom", "it broke"))
+    released = client.release(event_id, 1, error=AttemptFailed("boom", "it broke"))
     assert released.status == "pending"
     assert inbox.rows[event_id].effects == ["release"]
     with pytest.raises(StaleClaim) as stale:  # A new call does get StaleClaim.

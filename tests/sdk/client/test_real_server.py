@@ -14,10 +14,10 @@ import pytest
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante_agent import (
     Ack,
+    AttemptFailed,
     Claim,
     CursorGone,
     EventFinal,
-    Failure,
     FailureOutcome,
     IdempotencyKeyReused,
     InboxUpdated,
@@ -82,7 +82,7 @@ def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
         acked = client.ack(ids[0], 1, result={"pull": 17})
         assert acked.completed_at is not None
         assert client.ack(ids[0], 1).completed_at == acked.completed_at
-        failure = Failure("upstream", "it was down", FailureOutcome.NONE)
+        failure = AttemptFailed("upstream", "it was down", outcome=FailureOutcome.NONE)
         released = client.release(ids[1], 1, delay_seconds=600, error=failure)
         assert released.status == "pending"
         assert released.not_before is not None

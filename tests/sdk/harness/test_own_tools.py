@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from restante_agent import Ack, Delivery, Outage, Reject, RunReport
 from restante_agent.cli.main import main
-from restante_agent.worker.delivery import AttemptFailed
+from restante_agent.types.outcomes import AttemptFailed
 from testkit.waiting import wait_until
 from tests.sdk.harness import tracker_server
 from tests.sdk.harness.test_listen import both_harnesses, plant_permissive_settings

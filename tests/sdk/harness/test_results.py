@@ -30,7 +30,7 @@ from restante_agent.listener.results.command import ResultCommand
 from restante_agent.listener.results.handler import ResultHandler
 from restante_agent.listener.results.store import ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
-from restante_agent.worker.delivery import StopReason
+from restante_agent.types.claims import StopReason
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.processes import Process

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 import restante_agent as sdk
-from restante_agent.types.claims import HandlerOutcome
 from tests.sdk.real_server import PROJECT, Server
 
 
@@ -25,8 +24,6 @@ MISTAKES: list[tuple[Any, str]] = [
     (sdk.Turn(publish=[FORBIDDEN_PUBLICATION]), "agent:other:publish"),
     (sdk.Release(-1), "delay_seconds"),
     (sdk.Release(float("nan")), "delay_seconds"),
-    (sdk.Release(error=sdk.Failure("c", "m", INVALID)), "/error/outcome"),
-    (sdk.Release(error=INVALID), "Pass Failure"),
     (sdk.AttemptFailed("c", outcome=INVALID), "/error/outcome"),
     (sdk.Turn(reject=INVALID), "a Reject"),
     (UnreadableError(), "UnreadableError"),
@@ -38,7 +35,7 @@ def test_handler_mistake_fails_one_attempt_and_is_named(
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         mistake, _ = MISTAKES[delivery.event.payload["n"]]
-        if isinstance(mistake, Exception) and not isinstance(mistake, HandlerOutcome):
+        if isinstance(mistake, Exception):
             raise mistake
         return mistake
 

@@ -13,13 +13,11 @@ from restante_agent import (
     AskFailed,
     AttemptFailed,
     Delivery,
-    Failure,
     FailureOutcome,
     Reject,
     Release,
     StopReason,
 )
-from restante_agent.types.claims import HandlerOutcome
 from testkit.waiting import wait_until
 from tests.sdk.agents import LONG_LEASE_SECONDS, is_streaming, make_agent, noop_handler, running
 from tests.sdk.fake_responses import Reply, problem
@@ -136,7 +134,7 @@ def test_cancel_request_stops_the_handler_and_releases_the_event(
             "pending",
             ("upstream", "down", "none"),
         ),
-        (Failure("upstream", "down"), "pending", ("upstream", "down", "failed")),
+        (AttemptFailed("upstream", "down"), "pending", ("upstream", "down", "failed")),
         ("text", "completed", None),
     ],
 )
@@ -149,7 +147,7 @@ def test_handler_outcomes_reach_the_server(
     def handle(delivery: Delivery) -> Any:
         if delivery.event.attempts > 1:
             return Release(delay_seconds=600)
-        if isinstance(result, BaseException) and not isinstance(result, HandlerOutcome):
+        if isinstance(result, BaseException):
             raise result
         return result
 
@@ -183,7 +181,7 @@ def test_last_failed_attempt_is_logged_as_quarantined(
     again = server.inbox.publish(max_attempts=5)
 
     def fail(delivery: Delivery) -> Release:
-        return Release(600, Failure("odd", "it fails"))
+        return AttemptFailed("odd", "it fails", delay_seconds=600)
 
     make_agent(server, fail, tmp_path).run(until_empty=True)
     assert [server.inbox.rows[one].status for one in (last, again)] == ["quarantined", "pending"]

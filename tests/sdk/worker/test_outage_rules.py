@@ -13,13 +13,12 @@ from restante_agent import (
     AttemptFailed,
     ConfigurationError,
     Delivery,
-    Failure,
     Outage,
     Reject,
     Release,
 )
 from restante_agent._internal.checks import check_outage_errors
-from restante_agent.worker.actions import release_for_outage
+from restante_agent.worker.actions import find_outage
 from restante_agent.worker.outage import HandlerStart, OutageWait
 
 
@@ -75,7 +74,7 @@ def test_concurrent_reports_count_once_and_the_longest_wait_applies() -> None:
         (Release(), 0),
         (Reject("no"), 0),
         (Ack(), 0),
-        (Release(error=Failure("c", "m")), 5),
+        (AttemptFailed("c", "m"), 5),
     ],
 )
 def test_probe_that_proves_nothing_is_followed_by_another(ending: Any, expected: int) -> None:
@@ -101,7 +100,7 @@ def test_event_is_postponed_alone_after_another_succeeded() -> None:
     [(0, None), (-1, None), (math.nan, None), ("x", None), ("30", 30), (1e-9, 1), (math.inf, 3600)],
 )
 def test_seconds_are_corrected(seconds: Any, expected: float | None) -> None:
-    assert release_for_outage(Outage("down", seconds)) == Release(expected, outage="down")
+    assert find_outage(Outage("down", seconds)) == Outage("down", expected)
 
 
 @pytest.mark.parametrize(
@@ -114,17 +113,17 @@ def test_seconds_are_corrected(seconds: Any, expected: float | None) -> None:
     ids=["empty", "controls", "long"],
 )
 def test_reason_becomes_one_printable_line(reason: str, expected: str) -> None:
-    assert release_for_outage(Outage(reason)) == Release(outage=expected)
+    assert find_outage(Outage(reason)) == Outage(expected)
 
 
 def test_group_is_an_outage_if_a_member_is() -> None:
     group = ExceptionGroup("outer", [ValueError(), ExceptionGroup("inner", [TimeoutError()])])
-    assert release_for_outage(group) is None
-    assert release_for_outage(group, (OSError,)) == Release(outage="TimeoutError")
+    assert find_outage(group) is None
+    assert find_outage(group, (OSError,)) == Outage("TimeoutError")
 
 
 def test_attempt_failed_is_never_an_outage() -> None:
-    assert release_for_outage(AttemptFailed("code"), (Exception,)) is None
+    assert find_outage(AttemptFailed("code"), (Exception,)) is None
 
 
 @pytest.mark.parametrize("classes", [OSError, "OSError", (OSError(),), [KeyboardInterrupt]])

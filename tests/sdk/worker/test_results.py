@@ -23,7 +23,6 @@ from restante.inbox.runs import load_runs
 from restante_agent import _json
 from restante_agent._json import MAX_DEPTH
 from restante_agent.resources import Calls
-from restante_agent.types.claims import HandlerOutcome
 from restante_agent.webhook import Delivery as WebhookDelivery
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from restante_agent.worker import journal
@@ -327,7 +326,7 @@ def test_webhook_handler_settles_through_the_client(
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
 
         def handle(_: object) -> Any:
-            if isinstance(returned, Exception) and not isinstance(returned, HandlerOutcome):
+            if isinstance(returned, Exception):
                 raise returned
             return returned
 

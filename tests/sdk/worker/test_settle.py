@@ -12,10 +12,10 @@ import pytest
 from restante_agent import (
     Ack,
     ApiError,
+    AttemptFailed,
     BadRequest,
     Client,
     Delivery,
-    Failure,
     IdempotencyInFlight,
     InboxFull,
     InsufficientScope,
@@ -40,8 +40,7 @@ from restante_agent import (
 from restante_agent._internal.http import Request
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.resources.base import Call
-from restante_agent.types.claims import AckResult, HandlerOutcome, RejectResult, ReleaseResult
-from restante_agent.types.turns import TurnResult
+from restante_agent.types.claims import AckResult, RejectResult, ReleaseResult, TurnResult
 from restante_agent.worker.actions import action_for_error, action_for_result
 from restante_agent.worker.agent import ThreadRuntime
 from restante_agent.worker.journal import CompletedEvent
@@ -172,7 +171,7 @@ def test_journaled_event_is_acked_with_its_result_without_the_handler() -> None:
     ("result", "request_name", "expected"),
     [
         (Release(), "release", Outcome.RELEASED),
-        (Release(error=Failure("c", "m")), "release", Outcome.FAILED),
+        (AttemptFailed("c", "m"), "release", Outcome.FAILED),
         (Reject("r"), "reject", Outcome.REJECTED),
         (TURN, "turn", Outcome.ACKED),
         (Turn(reject=Reject("no")), "turn", Outcome.REJECTED),
@@ -328,26 +327,24 @@ def test_reasons_and_failures_are_converted_to_valid_text() -> None:
     assert action_for_result(make_delivery(), Reject(not_text)) == Reject(
         "an exception where text is asked for"
     )
-    released = action_for_result(make_delivery(), Release(5, Failure("c" * 500, not_text)))
-    assert isinstance(released, Release)
-    assert released.error is not None
-    assert (len(released.error.code), released.delay_seconds) == (100, 5)
-    assert released.error.message == str(not_text)
-    surrogate = action_for_error(make_delivery(), ValueError("half of \ud83d"))
-    assert surrogate == Release(
-        error=Failure("ValueError", "half of ?", trace="ValueError: half of ?\n")
+    released = action_for_result(
+        make_delivery(), AttemptFailed("c" * 500, not_text, delay_seconds=5)
     )
+    assert isinstance(released, AttemptFailed)
+    assert (len(released.code), released.delay_seconds) == (100, 5)
+    assert released.message == str(not_text)
+    surrogate = action_for_error(make_delivery(), ValueError("half of \ud83d"))
+    assert surrogate == AttemptFailed("ValueError", "half of ?", trace="ValueError: half of ?\n")
     assert action_for_result(make_delivery(), Reject("half of \ud83d")) == Reject("half of ?")
 
 
 def test_long_failure_message_keeps_its_start_and_end() -> None:
     action = action_for_error(make_delivery(), ValueError("start" + "x" * 5000 + "end"))
-    assert isinstance(action, Release)
-    assert action.error is not None
-    assert len(action.error.message) == 2000
-    assert action.error.message.startswith("start")
-    assert "[truncated]" in action.error.message
-    assert action.error.message.endswith("end")
+    assert isinstance(action, AttemptFailed)
+    assert len(action.message) == 2000
+    assert action.message.startswith("start")
+    assert "[truncated]" in action.message
+    assert action.message.endswith("end")
 
 
 def test_turn_is_normalised_or_fails_the_attempt() -> None:
@@ -371,9 +368,8 @@ def test_turn_is_normalised_or_fails_the_attempt() -> None:
     ]
     for turn in wrong:
         released = action_for_result(delivery, turn)
-        assert isinstance(released, Release)
-        assert released.error is not None
-        assert released.error.code == "handler_result"
+        assert isinstance(released, AttemptFailed)
+        assert released.code == "handler_result"
 
 
 @pytest.mark.parametrize(("generation", "seconds"), [(1, 1), (2, 2), (9, 256), (10**9, 300)])

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from restante_agent import Ack, Delivery, Failure, Reject, Release
+from restante_agent import Ack, AttemptFailed, Delivery, Reject, Release
 from restante_agent.client import run_blocking
 from restante_agent.worker.journal import Position
 from restante_agent.worker.settlement_queue import MAX_BATCH_BYTES
@@ -64,7 +64,7 @@ def test_stale_item_affects_only_its_event(
     make_fetcher: FetcherFactory, inbox: FakeInbox, caplog: pytest.LogCaptureFixture
 ) -> None:
     run = make_fetcher()
-    failed = Release(600, Failure("c", "m"))
+    failed = AttemptFailed("c", "m", delay_seconds=600)
     ids = finish_events(run, inbox, Reject("no"), Ack(), failed, Ack())
     inbox.rows[ids[1]].generation += 1
     run.fetch()

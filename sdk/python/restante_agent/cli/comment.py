@@ -13,7 +13,7 @@ import click
 from restante_agent._internal.logs import print_text
 from restante_agent.forges.api import post_comment
 from restante_agent.listener.command_handler import EX_UNAVAILABLE
-from restante_agent.worker.delivery import AttemptFailed, Outage
+from restante_agent.types.outcomes import AttemptFailed, Outage
 
 
 @click.command("github-comment")

@@ -34,8 +34,8 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
 )
-from restante_agent.types.claims import Failure, FailureOutcome, Reject
 from restante_agent.types.inbox import Event, Page
+from restante_agent.types.outcomes import AttemptFailed, FailureOutcome, Reject
 from restante_agent.types.publication_forms import with_default_type
 from restante_agent.types.publishing import Publication
 from restante_agent.worker.actions import ack_or_reject
@@ -177,9 +177,11 @@ def release(
 ) -> None:
     """Return an event to the inbox to be tried again (nack)."""
     trace = error_trace and shorten_trace(error_trace)
-    error = (
-        Failure(error_code, error_message, FailureOutcome(outcome), trace) if error_code else None
-    )
+    error = None
+    if error_code:
+        error = AttemptFailed(
+            error_code, error_message, outcome=FailureOutcome(outcome), trace=trace
+        )
     with connection.client() as client:
         released = client.release(event_id, generation, delay_seconds=delay_seconds, error=error)
     connection.print_result(released.raw, f"{event_id} {released.status}")

@@ -34,8 +34,7 @@ from restante_agent.listener.processes import (
 )
 from restante_agent.listener.results.options import ResultOptions
 from restante_agent.listener.wait_socket import WaitSocket
-from restante_agent.types.claims import Ack
-from restante_agent.worker.actions import Action
+from restante_agent.types.outcomes import Ack, Action
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING

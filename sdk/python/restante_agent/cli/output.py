@@ -25,7 +25,7 @@ from restante_agent.errors import (
     Unauthenticated,
     ValidationFailed,
 )
-from restante_agent.worker.delivery import Outage
+from restante_agent.types.outcomes import Outage
 
 _EXIT_CODES = (
     (PublishScopeMissing, 5),

@@ -21,7 +21,7 @@ from restante_agent.forges.forge import (
     Forge,
     find_forge,
 )
-from restante_agent.worker.delivery import AttemptFailed, Outage
+from restante_agent.types.outcomes import AttemptFailed, Outage
 
 log = logging.getLogger("restante_agent")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-from restante_agent.worker.delivery import Outage
+from restante_agent.types.outcomes import Outage
 
 TIMEOUT_SECONDS = 30
 REPOSITORY_NAME = re.compile(r"\w[\w.-]*/(?!\.\.?$)[\w.-]+", re.ASCII)

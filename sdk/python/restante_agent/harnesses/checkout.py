@@ -13,8 +13,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from restante_agent.listener.child_process import ChildProcess
-from restante_agent.types.claims import FailureOutcome
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage
+from restante_agent.types.outcomes import AttemptFailed, FailureOutcome, Outage
+from restante_agent.worker.delivery import Delivery
 
 TIMEOUT_SECONDS = 30 * 60
 """The first fetch downloads the repository's whole history."""

@@ -10,7 +10,7 @@ from functools import partial
 
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
 from restante_agent._json import parse_result
-from restante_agent.errors import RestanteError
+from restante_agent.errors import RestanteError, Stopped
 from restante_agent.harnesses.approvals import EventApprovals
 from restante_agent.harnesses.base import Harness, Run
 from restante_agent.harnesses.effects import ask_with_effects
@@ -18,9 +18,10 @@ from restante_agent.harnesses.process import HarnessProcess
 from restante_agent.listener.environment import cut_at_secret
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import hash_json
-from restante_agent.types.claims import Ack, ClaimedEvent, FailureOutcome, Reject, RunReport
+from restante_agent.types.claims import ClaimedEvent, RunReport
+from restante_agent.types.outcomes import Ack, AttemptFailed, FailureOutcome, Outage, Reject
 from restante_agent.untrusted import render_untrusted
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped
+from restante_agent.worker.delivery import Delivery
 
 log = logging.getLogger("restante_agent")
 

@@ -22,10 +22,9 @@ from restante_agent.harnesses.base import Harness
 from restante_agent.harnesses.checkout import Clone, Diff
 from restante_agent.harnesses.handler import HarnessHandler
 from restante_agent.listener.event_filter import skip_event
-from restante_agent.types.claims import Ack, Reject
+from restante_agent.types.outcomes import Ack, Action, Outage, Reject
 from restante_agent.untrusted import describe_sender, encode, fence
-from restante_agent.worker.actions import Action
-from restante_agent.worker.delivery import Delivery, Outage
+from restante_agent.worker.delivery import Delivery
 
 log = logging.getLogger("restante_agent")
 

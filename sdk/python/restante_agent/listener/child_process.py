@@ -22,7 +22,7 @@ from restante_agent.listener.processes import (
     prevent_orphans,
     start_command,
 )
-from restante_agent.types.claims import Ack, Reject
+from restante_agent.types.outcomes import Ack, Reject
 from restante_agent.worker.actions import reject_result
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import remove_colors

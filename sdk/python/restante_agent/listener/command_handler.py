@@ -12,10 +12,17 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_check import check_command
 from restante_agent.listener.wait_socket import WaitSocket, WatchedCommand
-from restante_agent.types.claims import FailureOutcome, Reject, Release
+from restante_agent.types.outcomes import (
+    Action,
+    AttemptFailed,
+    FailureOutcome,
+    Outage,
+    Reject,
+    Release,
+)
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
-from restante_agent.worker.actions import Action, make_failure
-from restante_agent.worker.delivery import Delivery, Outage
+from restante_agent.worker.actions import make_failure
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import split_trace
 
 EX_UNAVAILABLE, EX_TEMPFAIL = 69, 75
@@ -37,7 +44,7 @@ class CommandHandler:
     def __call__(self, delivery: Delivery) -> Action:
         with self.wait_socket.watching(delivery.event.event_id) as command:
             action = self._run(delivery, command)
-        if command.loop_reason and isinstance(action, Release) and action.error:
+        if command.loop_reason and isinstance(action, AttemptFailed):
             return Reject(command.loop_reason)  # A retry would ask again.
         return action
 
@@ -61,7 +68,7 @@ class CommandHandler:
             delivery.raise_if_stopped()
             output, trace = split_trace(child.error_text)
             message = f"The command timed out after {self.timeout_seconds:g} s.\n{output}"
-            return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN, trace))
+            return make_failure("timeout", message, FailureOutcome.UNKNOWN, trace)
         return self._action_for_exit(delivery, child, code)
 
     def _read_result(self, delivery: Delivery, child: ChildProcess) -> Action:
@@ -82,7 +89,7 @@ class CommandHandler:
             ConfigurationError
         ) as error:  # An update has removed a program that every event needs.
             raise Outage(str(error)) from error
-        return Release(error=make_failure(name, message or _describe_exit(code), trace=trace))
+        return make_failure(name, message or _describe_exit(code), trace=trace)
 
 
 def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, str]:

@@ -13,8 +13,13 @@ from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.processes import parse_command
 from restante_agent.listener.wait_socket import WaitSocket
-from restante_agent.types.claims import Ack, FailureOutcome, Release, RunReport
-from restante_agent.worker.actions import Action
+from restante_agent.types.claims import RunReport
+from restante_agent.types.outcomes import (
+    Ack,
+    Action,
+    AttemptFailed,
+    FailureOutcome,
+)
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import has_stack_trace
 
@@ -61,9 +66,9 @@ class EventFilter:
                 return self._handler(delivery)
             case Ack():
                 return skip_event(delivery, "Skipped by --only-if")
-            case Release(error=error) if error is not None:
+            case AttemptFailed() as error:
                 code = f"only_if_{error.code}"
-                return Release(error=replace(error, code=code, outcome=FailureOutcome.NONE))
+                return replace(error, code=code, outcome=FailureOutcome.NONE)
             case action:
                 return action
 

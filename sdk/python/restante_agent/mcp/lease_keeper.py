@@ -20,7 +20,12 @@ from restante_agent.client import AsyncClient
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
 from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.resources.requests import generate_key
-from restante_agent.types.claims import FailureOutcome, Release, Renew, Settlement
+from restante_agent.types.claims import Renew, Settlement
+from restante_agent.types.outcomes import (
+    AttemptFailed,
+    FailureOutcome,
+    Release,
+)
 from restante_agent.worker.actions import make_failure
 from restante_agent.worker.lease_table import (
     MAX_RENEW_SECONDS,
@@ -45,7 +50,7 @@ class _Lease:
     used_at: float
     renew_at: float = 0.0
     expires_at: float = math.inf
-    release: Release | None = None  # Sent in place of the next renewal.
+    release: Release | AttemptFailed | None = None  # Sent in place of the next renewal.
 
     def extend(self, since: float, seconds: float) -> None:
         self.renew_at = since + min(seconds * RENEW_MIN_FRACTION, MAX_RENEW_SECONDS)
@@ -187,7 +192,7 @@ class LeaseKeeper:
                     f"{self._idle_seconds:g} seconds."
                 )
                 failure = make_failure("harness_silent", message, FailureOutcome.UNKNOWN)
-                lease.release, lease.renew_at = Release(error=failure), 0.0
+                lease.release, lease.renew_at = failure, 0.0
 
     async def _settle_due(self) -> None:
         now, renewal = elapsed_seconds(), Renew(self._lease_seconds)
@@ -211,9 +216,9 @@ class LeaseKeeper:
             claim_id,
             {event_id: lease.generation for event_id, lease in held.items()},
             failed={
-                event_id: lease.release.error
+                event_id: lease.release
                 for event_id, lease in held.items()
-                if lease.release and lease.release.error
+                if isinstance(lease.release, AttemptFailed)
             },
             consumer=self._consumer,
             lease_seconds=self._lease_seconds,

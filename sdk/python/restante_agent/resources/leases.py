@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import Request, Response, parse_json_body
 from restante_agent._json import loads_keeping_numbers, to_json_value
-from restante_agent.errors import ApiError, StaleClaim, UnexpectedResponse, build_api_error
+from restante_agent.errors import (
+    ApiError,
+    ConfigurationError,
+    StaleClaim,
+    UnexpectedResponse,
+    build_api_error,
+)
+from restante_agent.protocol.session import ApiSession
 from restante_agent.resources.base import Call, CallBuilder, build_parser, is_replayed
 from restante_agent.resources.publishing import (
     fill_in_cause,
@@ -25,15 +32,10 @@ from restante_agent.resources.requests import (
     quote_segment,
 )
 from restante_agent.types.claims import (
-    Ack,
     AckResult,
     ActiveClaims,
-    Ask,
     Claim,
-    Failure,
-    Reject,
     RejectResult,
-    Release,
     ReleaseAllResult,
     ReleaseResult,
     Renew,
@@ -41,20 +43,36 @@ from restante_agent.types.claims import (
     RunReport,
     Settlement,
     SettleResult,
+    TurnResult,
 )
 from restante_agent.types.decoding import decode
 from restante_agent.types.memory import MemoryWrite
+from restante_agent.types.outcomes import (
+    Ack,
+    AnyRelease,
+    Ask,
+    AttemptFailed,
+    Outage,
+    Reject,
+    Release,
+)
 from restante_agent.types.publication_forms import (
     PublicationLike,
     to_publications,
-    to_question,
 )
-from restante_agent.types.turns import TurnResult
-
-T = TypeVar("T")
 
 ASK_SCOPE = "granted"
-_OPERATIONS = {Ack: "ack", Release: "release", Ask: "release", Reject: "reject", Renew: "renew"}
+_RESULTS = {
+    "ack": AckResult,
+    "release": ReleaseResult,
+    "reject": RejectResult,
+    "renew": RenewResult,
+}
+# Only the lease holder can end a lease for these reasons, so an earlier attempt succeeded.
+_OWN_ENDINGS = {
+    ("release", "released"): ReleaseResult(status="pending"),
+    ("reject", "quarantined"): RejectResult(),
+}
 
 
 class LeaseCalls(CallBuilder):
@@ -136,7 +154,7 @@ class LeaseCalls(CallBuilder):
         held: Mapping[str, int] | None = None,
         *,
         running: Sequence[str] = (),
-        failed: Mapping[str, Failure] | None = None,
+        failed: Mapping[str, AttemptFailed] | None = None,
         consumer: str | None = None,
         lease_seconds: int | None = None,
     ) -> Call[Claim]:
@@ -217,8 +235,9 @@ class LeaseCalls(CallBuilder):
             StaleClaim: The lease has ended.
 
         """
-        request = self._lease_request(event_id, claim_generation, Ack(result), run)
-        return Call(request, build_parser(AckResult))
+        return build_settle_call(
+            self._session, Settlement(event_id, claim_generation, Ack(result), run)
+        )
 
     def release(
         self,
@@ -226,7 +245,7 @@ class LeaseCalls(CallBuilder):
         claim_generation: int,
         *,
         delay_seconds: float | None = None,
-        error: Failure | None = None,
+        error: AttemptFailed | None = None,
         outage: str | None = None,
         ask: PublicationLike | None = None,
         run: RunReport | None = None,
@@ -243,18 +262,21 @@ class LeaseCalls(CallBuilder):
             StaleClaim: The lease has ended.
 
         """
-        release = Release(delay_seconds, error, outage, None if ask is None else to_question(ask))
-        request = self._lease_request(event_id, claim_generation, release, run)
-        recover = _recover_if_stale("released", ReleaseResult(status="pending"))
-        return Call(request, build_parser(ReleaseResult), recover)
+        if sum(reason is not None for reason in (error, outage, ask)) > 1:
+            raise ConfigurationError("Pass only one of error, outage and ask.")
+        action: AnyRelease = error or (Release() if outage is None else Outage(outage))
+        settlement = Settlement(
+            event_id, claim_generation, action if ask is None else Ask(ask), run
+        )
+        return build_settle_call(self._session, settlement, delay_seconds=delay_seconds)
 
     def reject(
         self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
     ) -> Call[RejectResult]:
         """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
-        request = self._lease_request(event_id, claim_generation, Reject(reason), run)
-        recover = _recover_if_stale("quarantined", RejectResult())
-        return Call(request, build_parser(RejectResult), recover)
+        return build_settle_call(
+            self._session, Settlement(event_id, claim_generation, Reject(reason), run)
+        )
 
     def renew(
         self,
@@ -271,10 +293,8 @@ class LeaseCalls(CallBuilder):
             StaleClaim: The lease has ended.
 
         """
-        request = self._lease_request(
-            event_id, claim_generation, Renew(lease_seconds, progress), run
-        )
-        return Call(request, build_parser(RenewResult, sent_at=_get_sent_at))
+        settlement = Settlement(event_id, claim_generation, Renew(lease_seconds, progress), run)
+        return build_settle_call(self._session, settlement)
 
     def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
         """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
@@ -317,7 +337,7 @@ class LeaseCalls(CallBuilder):
             headers={"idempotency-key": idempotency_key or generate_key()},
             scope=_get_ask_scope(item.action for item in settlements)
             or get_turn_scope(memory, publications, projects),
-            probe=self._probe_request(),
+            probe=_build_probe(self._session),
         )
 
         def in_project(project: str) -> Call[TurnResult]:
@@ -337,33 +357,58 @@ class LeaseCalls(CallBuilder):
             publications=publications,
         )
 
-    def _probe_request(self) -> Request:
-        """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
-        return build_post(self._path("inbox/settle"))
 
-    def _lease_request(
-        self,
-        event_id: str,
-        generation: int,
-        action: Ack | Release | Reject | Renew,
-        run: RunReport | None,
-    ) -> Request:
-        path = self._path(
-            f"inbox/{quote_segment(event_id, 'event_id')}/{_OPERATIONS[type(action)]}"
-        )
-        probe = self._probe_request() if isinstance(action, Ack) else None
-        return Request(
-            method="POST",
-            path=path,
-            body=_encode_action(generation, action, run),
-            probe=probe,
-            scope=_get_ask_scope([action]),
-        )
+def build_settle_call(session: ApiSession, item: Settlement, **extra: object) -> Call[Any]:
+    """Return the call that settles or renews one event. `extra` has further fields of its body."""
+    operation, body = _encode_settlement(item)
+    event_id = quote_segment(item.event_id, "event_id")
+    request = Request(
+        method="POST",
+        path=f"/api/v1/agents/{session.require_agent_id()}/inbox/{event_id}/{operation}",
+        body=body | build_body(**extra),
+        probe=_build_probe(session) if operation == "ack" else None,
+        scope=_get_ask_scope([item.action]),
+    )
+
+    def recover(error: ApiError) -> object:
+        return _OWN_ENDINGS.get((operation, error.reason if isinstance(error, StaleClaim) else ""))
+
+    return Call(request, build_parser(_RESULTS[operation], sent_at=_get_sent_at), recover)
+
+
+def _build_probe(session: ApiSession) -> Request:
+    """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
+    return build_post(f"/api/v1/agents/{session.require_agent_id()}/inbox/settle")
+
+
+def _encode_settlement(item: Settlement) -> tuple[str, dict[str, Any]]:
+    """Return the API's name for a settlement's operation, and its fields."""
+    match action := getattr(item, "action", None):
+        case Ack():
+            operation, fields = "ack", {"result": to_json_value(action.result, "result")}
+        case Release() | AttemptFailed():
+            error = _encode_error(action) if isinstance(action, AttemptFailed) else None
+            operation, fields = "release", {"delay_seconds": action.delay_seconds, "error": error}
+        case Outage(reason, seconds):
+            operation, fields = "release", {"delay_seconds": seconds, "outage": {"reason": reason}}
+        case Ask():
+            operation, fields = "release", {"ask": build_body(**action.question.as_json())}
+        case Reject():
+            operation, fields = "reject", {"reason": action.reason}
+        case Renew(lease_seconds, progress):
+            operation, fields = "renew", {"lease_seconds": lease_seconds, "progress": progress}
+        case _:
+            raise TypeError(
+                f"{item!r:.200} is not a valid settlement. Write"
+                " Settlement(event_id, claim_generation, Ack()), or use a Release, Reject or Renew."
+            )
+    run = item.run and item.run.as_json()
+    return operation, build_body(claim_generation=item.claim_generation, **fields, run=run)
 
 
 def _get_ask_scope(actions: Iterable[object]) -> str | None:
     """Return the scope to request if a release asks. Only the server knows its event's project."""
-    return ASK_SCOPE if any(isinstance(a, Release) and a.ask for a in actions) else None
+    return ASK_SCOPE if any(isinstance(a, Ask) for a in actions) else None
 
 
 def _keep_answers_exact(claim: Claim, response: Response) -> Claim:
@@ -378,30 +423,7 @@ def _keep_answers_exact(claim: Claim, response: Response) -> Claim:
     return replace(claim, events=tuple(events))
 
 
-def _encode_action(
-    generation: int, action: Ack | Release | Reject | Renew, run: RunReport | None
-) -> dict[str, Any]:
-    match action:
-        case Ack():
-            fields = build_body(result=to_json_value(action.result, "result"))
-        case Release():
-            fields = build_body(delay_seconds=action.delay_seconds)
-            if action.outage is not None:
-                fields["outage"] = {"reason": action.outage}
-            if action.ask:
-                fields["ask"] = build_body(**action.ask.as_json())
-            if action.error:
-                fields["error"] = _encode_error(action.error)
-        case Reject():
-            fields = build_body(reason=action.reason)
-        case Renew():
-            fields = build_body(lease_seconds=action.lease_seconds, progress=action.progress)
-    if run is not None:
-        fields["run"] = run.as_json()
-    return {"claim_generation": generation, **fields}
-
-
-def _encode_error(error: Failure) -> dict[str, Any]:
+def _encode_error(error: AttemptFailed) -> dict[str, Any]:
     return build_body(
         code=error.code,
         message=error.message,
@@ -411,17 +433,11 @@ def _encode_error(error: Failure) -> dict[str, Any]:
     )
 
 
-def _group_by_operation(settlements: Sequence[object]) -> dict[str, Any]:
+def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
-        if not isinstance(item, Settlement) or type(item.action) not in _OPERATIONS:
-            raise TypeError(
-                f"{item!r:.200} is not a valid settlement. Write"
-                " Settlement(event_id, claim_generation, Ack()), or use a Release, Reject or Renew."
-            )
-        fields = {"event_id": item.event_id}
-        fields |= _encode_action(item.claim_generation, item.action, item.run)
-        groups.setdefault(_OPERATIONS[type(item.action)], []).append(fields)
+        operation, fields = _encode_settlement(item)
+        groups.setdefault(operation, []).append({"event_id": item.event_id, **fields})
     return groups
 
 
@@ -442,13 +458,6 @@ def decode_results(items: object) -> tuple[SettleResult, ...]:
             result = replace(result, status=None, error=error)
         results.append(result)
     return tuple(results)
-
-
-def _recover_if_stale(reason: str, result: T) -> Callable[[ApiError], T | None]:
-    # Only the lease holder can end a lease for this reason, so the earlier attempt succeeded.
-    return lambda error: (
-        result if isinstance(error, StaleClaim) and error.reason == reason else None
-    )
 
 
 def _get_sent_at(response: Response) -> float:

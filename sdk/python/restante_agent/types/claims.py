@@ -1,4 +1,4 @@
-"""Claims, the ways to settle a claimed event, and their results."""
+"""Claims, settlements and their results."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ from typing import Any
 
 from restante_agent.errors import ApiError
 from restante_agent.types.inbox import AnsweredBy, Event
-from restante_agent.types.publication_forms import to_question
-from restante_agent.types.publishing import Publication
+from restante_agent.types.memory import MemoryEntry
+from restante_agent.types.outcomes import (
+    Ending,
+)
+from restante_agent.types.publishing import PublishedEvent
 
 log = logging.getLogger("restante_agent")
 
@@ -102,84 +105,6 @@ class ActiveClaims:
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
-class FailureOutcome(StrEnum):
-    """A failed attempt's side effects: there were none, they are unknown, or they failed."""
-
-    NONE = "none"
-    UNKNOWN = "unknown"
-    FAILED = "failed"
-
-
-class HandlerOutcome(Exception):
-    """The base class of a handler's outcomes. All but Ack and Turn can also be raised.
-
-    They are not frozen, because context managers assign an exception's traceback.
-    """
-
-    def __str__(self) -> str:
-        return repr(self)
-
-
-@dataclass(unsafe_hash=True)
-class Failure(HandlerOutcome):
-    """The cause of a failed attempt. It becomes the event's `last_error`.
-
-    `trace` is a stack trace of up to 16 KiB. `reference` is another system's ID for what may have
-    happened, in up to 255 characters. The console shows both, and the sender gets neither.
-    """
-
-    code: str = "error"
-    message: str = ""
-    outcome: FailureOutcome = FailureOutcome.FAILED
-    trace: str | None = None
-    reference: str | None = None
-
-
-@dataclass(unsafe_hash=True)
-class Ack(HandlerOutcome):
-    """Complete the event. `result` is any JSON value up to the payload limit, or None."""
-
-    result: Any = None
-
-
-@dataclass(unsafe_hash=True)
-class Release(HandlerOutcome):
-    """Return the event to the inbox (nack). The attempt counts only if `error` is set.
-
-    A handler's ``Release()`` waits a second, and twice as long on each repeat, up to five minutes.
-    `outage` is the reason why the agent cannot handle any event. It excludes `error`.
-    """
-
-    delay_seconds: float | None = None
-    error: Failure | None = None
-    outage: str | None = None
-    ask: Publication | None = field(default=None, hash=False)
-
-
-class Ask(Release):
-    """Publish a question, and let the event wait for the answer without a lease or an attempt.
-
-    When the question ends, a handler gets the event again with `delivery.answer`.
-
-    Args:
-        to: The name or ID of an agent or a question inbox.
-        payload: A JSON object.
-        **fields: Other fields of a `Publication`. By default, the question is in the event's
-            project and expires after seven days.
-
-    """
-
-    def __init__(self, to: str, payload: object, **fields: Any) -> None:
-        super().__init__(ask=to_question({"to": to, "payload": payload, **fields}))
-
-
-@dataclass(unsafe_hash=True)
-class Reject(HandlerOutcome):
-    """Move the event to quarantine (the dead-letter queue) without further attempts."""
-
-    reason: str = "The handler rejected the event."
-
-
 @dataclass(frozen=True, slots=True)
 class Renew:
     """Extend the lease. `progress` is a JSON object of at most 4 KiB."""
@@ -241,7 +166,7 @@ class Settlement:
 
     event_id: str
     claim_generation: int
-    action: Ack | Release | Reject | Renew
+    action: Ending | Renew
     run: RunReport | None = None
 
 
@@ -304,3 +229,54 @@ class SettleResult:
     error: ApiError | None = None
     question_id: str | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TurnResult:
+    """The response to a turn, by part. `replayed` is true if the call was a repeat."""
+
+    ack: tuple[AckResult, ...] = ()
+    release: tuple[ReleaseResult, ...] = ()
+    reject: tuple[ReleaseResult, ...] = ()
+    memory: tuple[MemoryEntry, ...] = ()
+    publish: tuple[PublishedEvent, ...] = ()
+    replayed: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+
+class StopReason(StrEnum):
+    """Why a handler should stop."""
+
+    LEASE_LOST = "lease_lost"  # The event has ended, or another worker has claimed it.
+    LEASE_EXPIRED = "lease_expired"  # The lease has run out, and the server is unreachable.
+    ACCESS_DENIED = "access_denied"  # The agent was disabled, or its credentials were revoked.
+    CANCEL_REQUESTED = "cancel_requested"  # The producer cancelled. An ack still succeeds.
+    SHUTDOWN = "shutdown"  # The worker is stopping.
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The number of deliveries in a run, by outcome.
+
+    Attributes:
+        claimed: All deliveries.
+        acked: Handled and acknowledged.
+        known: Acknowledged without running the handler, because it had already succeeded.
+        released: Released without an error, by the handler, in an outage or before it started.
+        failed: Released as a failed attempt.
+        rejected: Moved to quarantine.
+        stale: The lease was lost before the event was settled.
+        stopped: The handler stopped because the lease was lost.
+        unsettled: No settle request succeeded, so the lease will expire.
+
+    """
+
+    claimed: int = 0
+    acked: int = 0
+    known: int = 0
+    released: int = 0
+    failed: int = 0
+    rejected: int = 0
+    stale: int = 0
+    stopped: int = 0
+    unsettled: int = 0

@@ -20,7 +20,9 @@ QUESTION_TYPE = "request"
 _FIELDS = tuple(field.name for field in dataclasses.fields(Publication))
 
 
-def build_publication(to: object, payload: object, fields: Mapping[str, Any]) -> Publication:
+def build_publication(
+    to: object, payload: object, fields: Mapping[str, Any], default_type: str = DEFAULT_TYPE
+) -> Publication:
     """Return the publication that the arguments of `publish` describe, or raise TypeError."""
     if isinstance(to, Publication | Mapping):
         if payload is not None:
@@ -34,7 +36,7 @@ def build_publication(to: object, payload: object, fields: Mapping[str, Any]) ->
     given = dict(fields) if to is None else {**fields, "to": to}
     if isinstance(payload, Publication):
         return to_publication(payload, **given)
-    return with_default_type(to_publication({"payload": payload, **given}))
+    return with_default_type(to_publication({"payload": payload, **given}), default_type)
 
 
 def with_default_type(publication: Publication, default: str = DEFAULT_TYPE) -> Publication:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from restante_agent import _json
 from restante_agent.types.inbox import AnsweredBy
@@ -13,7 +13,7 @@ from restante_agent.types.inbox import AnsweredBy
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Publication:
-    """A message to publish.
+    """A message to publish. Every method that takes one also takes a dict of its fields.
 
     Attributes:
         payload: A JSON object.
@@ -22,7 +22,14 @@ class Publication:
         recipients: The names or IDs of agents. A single string is one recipient.
         type: The event type. It may be omitted if the payload has a string field ``type``.
         title: One line of at most 200 characters that names the event for people.
+        priority: From -100 to 100. Higher priorities are claimed first.
+        correlation_id: Groups related events.
         causation_id: The default is the event that is being handled.
+        reply_to: The name or ID of the agent that should receive replies.
+        ordering_key: Events with the same key are handled one at a time, in order.
+        max_attempts: The number of failed attempts before quarantine, from 1 to 100. The default is 5.
+        corrects: The ID of an earlier event of this producer that this one corrects.
+        idempotency_key: At most 128 characters. A repeat with the same key creates no duplicates.
         available_at: When the event becomes claimable. Give either this or `delay_seconds`.
         expires_at: When the event expires. Give either this or `expires_in_seconds`.
         backoff_base_seconds: With `backoff_max_seconds`, overrides the server's retry backoff.
@@ -58,45 +65,45 @@ class Publication:
     def as_json(self) -> dict[str, Any]:
         """Return the request body, without the fields that are not set."""
         fields: dict[str, Any] = {"project": self.project, "payload": self.payload}
-        if self.recipients:
-            recipients = self.recipients
-            fields["recipients"] = [recipients] if isinstance(recipients, str) else list(recipients)
-        if self.report:
-            # Sorted, because a set has a different order in each process.
-            report = self.report
-            fields["report"] = [report] if isinstance(report, str) else sorted(report)
-        for name in _OPTIONAL_FIELDS:
-            value = getattr(self, name)
-            if value is not None:
-                fields[name] = value
-        for name in ("available_at", "expires_at"):
-            value = getattr(self, name)
-            if value is not None:
-                fields[name] = _json.format_timestamp(value)
-        backoff = {
-            "base_seconds": self.backoff_base_seconds,
-            "max_seconds": self.backoff_max_seconds,
-        }
-        if any(v is not None for v in backoff.values()):
-            fields["backoff"] = {k: v for k, v in backoff.items() if v is not None}
+        for name in PublishOptions.__annotations__:
+            if (value := getattr(self, name)) is None:
+                continue
+            if name in ("recipients", "report"):
+                # A report is sorted, because a set has a different order in each process.
+                if value:
+                    items = [value] if isinstance(value, str) else list(value)
+                    fields[name] = sorted(items) if name == "report" else items
+            elif name.startswith("backoff_"):
+                fields.setdefault("backoff", {})[name.removeprefix("backoff_")] = value
+            else:
+                fields[name] = _json.format_timestamp(value) if name.endswith("_at") else value
         return fields
 
 
-_OPTIONAL_FIELDS = (
-    "type",
-    "title",
-    "priority",
-    "correlation_id",
-    "causation_id",
-    "reply_to",
-    "ordering_key",
-    "delay_seconds",
-    "expires_in_seconds",
-    "max_attempts",
-    "corrects",
-    "idempotency_key",
-    "supersedes_key",
-)
+class PublishOptions(TypedDict, total=False):
+    """The keyword arguments of `Client.publish`. `Publication` describes them."""
+
+    # Requests keep this order, because an idempotency key compares their bodies.
+    project: str | None
+    recipients: Sequence[str]
+    report: Sequence[str]
+    type: str | None
+    title: str | None
+    priority: int | None
+    correlation_id: str | None
+    causation_id: str | None
+    reply_to: str | None
+    ordering_key: str | None
+    delay_seconds: float | None
+    expires_in_seconds: float | None
+    max_attempts: int | None
+    corrects: str | None
+    idempotency_key: str | None
+    supersedes_key: str | None
+    available_at: datetime | None
+    expires_at: datetime | None
+    backoff_base_seconds: float | None
+    backoff_max_seconds: float | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,29 +26,32 @@ from restante_agent.errors import (
     NotFound,
     PayloadTooLarge,
     StaleClaim,
+    Stopped,
     TurnConflict,
     ValidationFailed,
 )
-from restante_agent.resources.leases import ASK_SCOPE
+from restante_agent.resources.leases import ASK_SCOPE, build_settle_call
 from restante_agent.resources.publishing import fill_in_cause, fill_in_project
-from restante_agent.types.claims import (
-    Ack,
-    AckResult,
-    Failure,
-    FailureOutcome,
-    HandlerOutcome,
-    Reject,
-    Release,
-    Settlement,
-)
+from restante_agent.types.claims import AckResult, Settlement, StopReason
 from restante_agent.types.inbox import Event
 from restante_agent.types.memory import MemoryWrite
+from restante_agent.types.outcomes import (
+    Ack,
+    Action,
+    AnyRelease,
+    Ask,
+    AttemptFailed,
+    Ending,
+    FailureOutcome,
+    Outage,
+    Reject,
+    Release,
+    Turn,
+)
 from restante_agent.types.publication_forms import (
     to_publications,
-    to_question,
 )
-from restante_agent.types.turns import Turn, TurnResult
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
 from restante_agent.worker.prefetch import RELEASE_DELAY_SECONDS
@@ -56,7 +59,6 @@ from restante_agent.worker.state import Outcome
 
 log = logging.getLogger("restante_agent")
 
-Action = Ack | Release | Reject | Turn
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
 MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255
@@ -95,64 +97,47 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
 
 def needs_more_scopes(action: Action) -> bool:
     """Return whether an action does more than settle its event."""
-    return isinstance(action, Turn) or (isinstance(action, Release) and action.ask is not None)
+    return isinstance(action, Turn | Ask)
 
 
 def get_outcome(action: Action) -> Outcome:
     """Return the outcome of an action that the server accepted."""
     ending = get_ending(action)
-    if isinstance(ending, Release):
-        return Outcome.FAILED if ending.error else Outcome.RELEASED
+    if isinstance(ending, AnyRelease):
+        return Outcome.FAILED if isinstance(ending, AttemptFailed) else Outcome.RELEASED
     return Outcome.ACKED if isinstance(ending, Ack) else Outcome.REJECTED
 
 
-def find_failure(action: Action) -> Failure | None:
+def find_failure(action: Action) -> AttemptFailed | None:
     """Return the error of an action that uses an attempt without completing its event."""
     ending = get_ending(action)
     if isinstance(ending, Reject):
-        return Failure("rejected", ending.reason)
-    return ending.error if isinstance(ending, Release) else None
+        return AttemptFailed("rejected", ending.reason)
+    return ending if isinstance(ending, AttemptFailed) else None
 
 
-async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> Any:
-    """Send the request for `action` and return its response."""
+async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> None:
+    """Send the request for `action`."""
     event, generation, run = delivery.event, delivery.generation, delivery.run
-    response: object
-    match action:
-        case Ack():
-            response = await client.ack(event.event_id, generation, result=action.result, run=run)
-        case Release():
-            response = await client.release(
-                event.event_id,
-                generation,
-                delay_seconds=action.delay_seconds,
-                error=action.error,
-                outage=action.outage,
-                ask=action.ask,
-                run=run,
-            )
-        case Reject():
-            response = await client.reject(
-                event.event_id, generation, reason=action.reason, run=run
-            )
-        case Turn():
-            response = await client.turn(
-                [Settlement(event.event_id, generation, get_ending(action), run)],
-                memory=_get_writes(action),
-                publish=action.publish,
-                projects=[event.project],
-                idempotency_key=f"turn-{event.event_id}-{generation}",  # One turn for each claim.
-            )
-    parts = (
-        [*response.release, *response.reject] if isinstance(response, TurnResult) else [response]
-    )
-    if any(getattr(part, "status", None) == "quarantined" for part in parts):
+    settlement = Settlement(event.event_id, generation, ending := get_ending(action), run)
+    if isinstance(action, Turn):
+        turn = await client.turn(
+            [settlement],
+            memory=[write for write in action.memory if isinstance(write, MemoryWrite)],
+            publish=action.publish,
+            projects=[event.project],
+            idempotency_key=f"turn-{event.event_id}-{generation}",  # One turn for each claim.
+        )
+        parts = [*turn.release, *turn.reject]
+    else:
+        parts = [await client.perform(build_settle_call(client.session, settlement))]
+    if any(part.status == "quarantined" for part in parts):
         log_quarantine(event)
-    ask = getattr(get_ending(action), "ask", None)
-    if ask and (question_id := getattr(parts[0], "question_id", None)):
-        awaited = "confirmation" if str(ask.type).endswith(".confirmation") else "an answer"
+    if isinstance(ending, Ask) and (question_id := parts[0].question_id):
+        awaited = (
+            "confirmation" if str(ending.question.type).endswith(".confirmation") else "an answer"
+        )
         log.info("Waiting for %s event_id=%s question_id=%s", awaited, event.event_id, question_id)
-    return response
 
 
 def log_quarantine(event: Event) -> None:
@@ -184,50 +169,34 @@ async def ack_or_reject(
 
 def instantiate_outcome(returned: object) -> object:
     """Return a handler's return value, with ``Reject`` read as ``Reject()``, as `raise` reads it."""
-    kinds = (HandlerOutcome, Outage, AttemptFailed)
-    return returned() if isinstance(returned, type) and issubclass(returned, kinds) else returned
+    return returned() if isinstance(returned, type) and issubclass(returned, Action) else returned
 
 
-def find_raised_outcome(error: BaseException) -> HandlerOutcome | None:
-    """Return the outcome that a handler raised, also if it is the only error of a task group.
-
-    Raises:
-        TypeError: The outcome is an Ack or a Turn, whose work may have been rolled back.
-
-    """
+def find_raised_outcome(error: BaseException) -> Action | None:
+    """Return a raised outcome that is no error, also if it is the only exception of a task group."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
-    if isinstance(error, Ack | Turn):
-        raise TypeError(
-            f"Return the {type(error).__name__} instead of raising it, because an exception rolls"
-            " back your open transactions."
-        ) from None
-    return error if isinstance(error, HandlerOutcome) else None
+    return error if isinstance(error, Release | Ask | Reject) else None
 
 
 def action_for_result(delivery: Delivery, result: object) -> Action | None:
     """Return the action for a handler's return value, or None if there is no lease to settle."""
     if result is None:
         return action_for_stop(delivery) if delivery.stop_seen else Ack()
-    result = instantiate_outcome(result)
-    if isinstance(result, Outage | AttemptFailed):
-        return action_for_error(delivery, result)
-    if isinstance(result, Turn):
-        return _normalize_turn(delivery, result)
-    if isinstance(result, Reject):
-        return _make_reject(_to_text(result.reason) or Reject.reason)
-    if isinstance(result, Failure):
-        result = Release(error=result)
-    if isinstance(result, Release):
-        if result.ask is not None:
-            question = to_question(result.ask)
-            _json.dumps(question.as_json())  # An invalid field must fail only this attempt.
-            return Release(result.delay_seconds, result.error, result.outage, question)
-        if result.outage is not None and result.error is None:
-            return _make_outage_release(result.outage, result.delay_seconds)
-        if result.delay_seconds is None and result.error is None and not delivery.stop_reason:
+    match result := instantiate_outcome(result):
+        case Turn():
+            return _normalize_turn(delivery, result)
+        case Reject():
+            return _make_reject(_to_text(result.reason) or Reject.reason)
+        case Outage():
+            return find_outage(result)
+        case Ask():
+            _json.dumps(result.question.as_json())  # An invalid field must fail only this attempt.
+            return Ask(result.question)
+        case Release(delay_seconds=None) if not delivery.stop_reason:
             return Release(min(2 ** min(delivery.earlier_releases, 10), MAX_RELEASE_SECONDS))
-        return _make_release(result.delay_seconds, result.error)
+        case Release() | AttemptFailed():
+            return _normalize_release(result)
     return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
 
 
@@ -239,46 +208,40 @@ def action_for_error(
         return action_for_stop(delivery)
     if reject := reject_for_loop(error):
         return reject
-    if release := release_for_outage(error, outage_errors):
-        return release
+    if outage := find_outage(error, outage_errors):
+        return outage
     trace = None
     with suppress(Exception):  # Formatting reads attributes that the handler's code may define.
         trace = "".join(traceback.format_exception(error))
     if isinstance(error, AttemptFailed):
-        failure = Failure(
-            error.code, error.message, error.outcome, error.trace or trace, error.reference
-        )
-        return _make_release(error.delay_seconds, failure)
-    return Release(error=make_failure(type(error).__name__, _to_text(error), trace=trace))
+        return _normalize_release(error, trace)
+    return make_failure(type(error).__name__, _to_text(error), trace=trace)
 
 
 def remove_trace(action: Action) -> Action:
     """Return `action` without the stack trace of its error."""
     ending = get_ending(action)
-    if not isinstance(ending, Release) or ending.error is None:
+    if not isinstance(ending, AttemptFailed):
         return action
-    return replace_release(action, replace(ending, error=replace(ending.error, trace=None)))
+    return replace_release(action, replace(ending, trace=None))
 
 
-def replace_release(action: Action, release: Release) -> Action:
+def replace_release(action: Action, release: AnyRelease) -> Action:
     """Return `release` in place of a release, or of the release in a turn."""
     return replace(action, release=release) if isinstance(action, Turn) else release
 
 
-def release_for_outage(
+def find_outage(
     error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
-) -> Release | None:
-    """Return a Release if `error` is an outage or a group that contains one.
-
-    Its `delay_seconds` is the wait that the handler asked for.
-    """
+) -> Outage | None:
+    """Return a valid Outage if `error` is an outage or a group that contains one."""
     if isinstance(error, Outage):
-        return _make_outage_release(error, getattr(error, "seconds", None))
+        return _make_outage(error, error.seconds)
     if isinstance(error, BaseExceptionGroup):
-        found = filter(None, (release_for_outage(item, outage_errors) for item in error.exceptions))
-        return max(found, key=lambda release: release.delay_seconds or 0, default=None)
+        found = filter(None, (find_outage(item, outage_errors) for item in error.exceptions))
+        return max(found, key=lambda outage: outage.seconds or 0, default=None)
     if isinstance(error, outage_errors) and not isinstance(error, AttemptFailed | Stopped):
-        return _make_outage_release(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
+        return _make_outage(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
     return None
 
 
@@ -306,7 +269,7 @@ def action_for_stop(delivery: Delivery) -> Action | None:
     has_lapsed = delivery.stop_reason in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED)
     if has_lapsed and delivery.has_blocked:
         message = "The handler blocked the event loop for a whole lease. Use asyncio.to_thread."
-        return Release(error=make_failure("handler_blocked", message, FailureOutcome.UNKNOWN))
+        return make_failure("handler_blocked", message, FailureOutcome.UNKNOWN)
     if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
         return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
     is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
@@ -319,13 +282,15 @@ def make_failure(
     outcome: FailureOutcome = FailureOutcome.FAILED,
     trace: str | None = None,
     reference: str | None = None,
-) -> Failure:
-    """Return a Failure within the server's length limits. A stack trace keeps its exception."""
+) -> AttemptFailed:
+    """Return an AttemptFailed within the server's length limits. A stack trace keeps its exception."""
     code = _truncate(_to_text(code), MAX_CODE_LENGTH)
     message = shorten_error(_to_text(message), MAX_MESSAGE_LENGTH)
     trace = shorten_trace(_to_text(trace)) if trace else None
     reference = _truncate(_to_text(reference), MAX_REFERENCE_LENGTH) if reference else None
-    return Failure(code or "error", message, outcome, trace, reference)
+    return AttemptFailed(
+        code or "error", message, outcome=outcome, trace=trace, reference=reference
+    )
 
 
 def reject_result(event_id: str, code: str, cause: object) -> Reject:
@@ -346,33 +311,30 @@ def _make_reject(reason: str) -> Reject:
     return Reject(shorten_error(_to_text(reason), MAX_REASON_LENGTH))
 
 
-def _make_release(delay_seconds: float | None, error: object) -> Release:
+def _normalize_release(given: Release | AttemptFailed, trace: str | None = None) -> AnyRelease:
     try:
-        _json.dumps(delay_seconds)  # The server validates the range.
+        _json.dumps(given.delay_seconds)  # The server validates the range.
     except (TypeError, ValueError):
         return _fail_invalid_action("delay_seconds must be a number.")
-    if error is None:
-        return Release(delay_seconds)
-    if not isinstance(error, Failure | AttemptFailed):
-        return _fail_invalid_action(
-            f"The error of a Release has the type {type(error).__name__}. Pass Failure(code, message)."
-        )
-    failure = make_failure(error.code, error.message, error.outcome, error.trace, error.reference)
-    return Release(delay_seconds, failure)
+    if isinstance(given, Release):
+        return Release(given.delay_seconds)
+    trace = given.trace or trace
+    failure = make_failure(given.code, given.message, given.outcome, trace, given.reference)
+    return replace(failure, delay_seconds=given.delay_seconds)
 
 
-def _make_outage_release(reason: object, seconds: Any) -> Release:
+def _make_outage(reason: object, seconds: Any) -> Outage:
     """Correct invalid values, because an error here would use up the attempts of every event."""
     wait = None
     with suppress(TypeError, ValueError, OverflowError):
         if float(seconds) > 0:
             wait = min(max(float(seconds), MIN_WAIT_SECONDS), MAX_WAIT_SECONDS)
     line = _json.escape_controls(" ".join(remove_colors(_to_text(reason)).split()))
-    return Release(wait, outage=_truncate(line, MAX_OUTAGE_LENGTH) or "No reason was given.")
+    return Outage(_truncate(line, MAX_OUTAGE_LENGTH) or "No reason was given.", wait)
 
 
-def _fail_invalid_action(message: str) -> Release:
-    return Release(error=make_failure("handler_result", message))
+def _fail_invalid_action(message: str) -> AttemptFailed:
+    return make_failure("handler_result", message)
 
 
 def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
@@ -380,9 +342,8 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     endings = [ending for ending in (turn.release, turn.reject) if ending is not None]
     if len(endings) + (turn.ack is not None) > 1:
         return _fail_invalid_action("A turn must have only one of ack, release and reject.")
-    not_results = (Release, Reject, Turn, Failure, Outage, AttemptFailed)
-    has_wrong_type = not all(isinstance(ending, Release | Reject) for ending in endings)
-    if has_wrong_type or isinstance(instantiate_outcome(turn.ack), not_results):
+    has_wrong_type = not all(isinstance(ending, AnyRelease | Reject) for ending in endings)
+    if has_wrong_type or isinstance(instantiate_outcome(turn.ack), AnyRelease | Reject | Turn):
         return _fail_invalid_action("A turn must end with a result, an Ack, a Release or a Reject.")
     ending = endings[0] if endings else Ack() if turn.ack is None else turn.ack
     action = action_for_result(delivery, ending)
@@ -403,22 +364,18 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
         return _fail_invalid_action(f"The turn cannot be serialized as JSON: {error}")
     return Turn(
         ack=action if isinstance(action, Ack) else None,
-        release=action if isinstance(action, Release) else None,
+        release=action if isinstance(action, AnyRelease) else None,
         reject=action if isinstance(action, Reject) else None,
         publish=tuple(publish),
         memory=tuple(writes),
     )
 
 
-def get_ending(action: Action) -> Ack | Release | Reject:
+def get_ending(action: Action) -> Ending:
     """Return the part of an action that ends the lease."""
     if not isinstance(action, Turn):
         return action
     return action.release or action.reject or (action.ack if isinstance(action.ack, Ack) else Ack())
-
-
-def _get_writes(turn: Turn) -> list[MemoryWrite]:
-    return [write for write in turn.memory if isinstance(write, MemoryWrite)]
 
 
 def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> bool:
@@ -431,7 +388,7 @@ def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> boo
         return isinstance(error, CONTENT_ERRORS) and action != Release()
     if isinstance(error, TurnConflict):
         return not error.is_stale
-    if isinstance(action, Release) and isinstance(error, StaleClaim | NotFound):
+    if isinstance(action, Ask) and isinstance(error, StaleClaim | NotFound):
         return False
     return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(
         error, RETRIED_ERRORS
@@ -464,16 +421,16 @@ def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Rejec
     return reject_result(event_id, code, cause)
 
 
-def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> Release:
-    asks = getattr(get_ending(action), "ask", None) is not None
+def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> AnyRelease:
+    asks = isinstance(get_ending(action), Ask)
     cause = error.ask_error if isinstance(error, TurnConflict) else error
     if asks and isinstance(cause, InboxFull):
-        return _make_outage_release(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
+        return _make_outage(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
     code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
-    name = "question" if asks and cause else type(action).__name__.lower()
+    name = "question" if asks and cause else "turn" if isinstance(action, Turn) else "outcome"
     message = f"The server did not accept the {name}: {cause or error}"
     outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
-    return Release(error=make_failure(code, message, outcome))
+    return make_failure(code, message, outcome)
 
 
 def _truncate(text: str, limit: int) -> str:

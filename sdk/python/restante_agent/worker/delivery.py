@@ -1,89 +1,21 @@
-"""The `Delivery` that a handler receives, and the exceptions that a handler may raise."""
+"""The `Delivery` that a handler receives."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from enum import StrEnum
 from threading import Event, Lock
 from typing import TYPE_CHECKING, Any
 
 from restante_agent import _json
 from restante_agent._internal.clock import elapsed_seconds
-from restante_agent.errors import RestanteError
-from restante_agent.types.claims import Answer, ClaimedEvent, FailureOutcome, RunReport
+from restante_agent.errors import Stopped
+from restante_agent.types.claims import Answer, ClaimedEvent, RunReport, StopReason
 from restante_agent.worker.journal import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
 _CONFIRM_POLL_SECONDS = 0.25
-
-
-class StopReason(StrEnum):
-    """Why a handler should stop."""
-
-    LEASE_LOST = "lease_lost"  # The event has ended, or another worker has claimed it.
-    LEASE_EXPIRED = "lease_expired"  # The lease has run out, and the server is unreachable.
-    ACCESS_DENIED = "access_denied"  # The agent was disabled, or its credentials were revoked.
-    CANCEL_REQUESTED = "cancel_requested"  # The producer cancelled. An ack still succeeds.
-    SHUTDOWN = "shutdown"  # The worker is stopping.
-
-
-class Stopped(RestanteError):
-    """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""
-
-
-class AttemptFailed(RestanteError):
-    """Raise this from a handler to describe a failed attempt.
-
-    Any other exception also fails the attempt, with its class name as the code.
-
-    Args:
-        code: A short identifier of at most 100 characters.
-        message: A description, which the sender can read. It is shortened to 2,000 characters.
-        outcome: Whether the attempt had side effects.
-        reference: Another system's ID for those effects, such as a payment's ID.
-        trace: The text that the console shows instead of the stack trace. The sender never gets it.
-        delay_seconds: The wait before the next attempt. It overrides the server's backoff.
-
-    """
-
-    reference: str | None = None
-    trace: str | None = None
-
-    def __init__(
-        self,
-        code: str = "error",
-        message: str = "",
-        *,
-        outcome: FailureOutcome = FailureOutcome.FAILED,
-        reference: str | None = None,
-        trace: str | None = None,
-        delay_seconds: float | None = None,
-    ) -> None:
-        super().__init__(f"{code}: {message}" if message else code)
-        self.code, self.message = code, message
-        self.reference, self.trace = reference, trace
-        self.outcome, self.delay_seconds = outcome, delay_seconds
-
-
-class Outage(RestanteError):
-    """Raise this from a handler when a service that it needs, such as a model provider, is down.
-
-    The worker releases its events without using an attempt and stops claiming. It then tries one
-    event at a time until one succeeds.
-
-    Args:
-        reason: A description for the log and the console. The sender never sees it. It is shortened
-            to one line of 500 characters.
-        seconds: The wait before the next try, limited to between 1 second and 1 hour. If it is not
-            a positive number, the wait is 5 seconds and doubles up to 5 minutes.
-
-    """
-
-    def __init__(self, reason: str = "", seconds: float | None = None) -> None:
-        super().__init__(reason)
-        self.reason, self.seconds = reason, seconds
 
 
 class Delivery:

@@ -6,7 +6,8 @@ import math
 from dataclasses import dataclass
 from random import Random
 
-from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.types.claims import StopReason
+from restante_agent.worker.delivery import Delivery
 
 # Renewal starts after about a third of the lease, so that retries fit in before half has passed.
 RENEW_MIN_FRACTION, RENEW_MAX_FRACTION = 0.28, 0.36

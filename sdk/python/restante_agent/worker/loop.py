@@ -48,15 +48,22 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
     StaleClaim,
+    Stopped,
     UnexpectedResponse,
 )
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.resources.requests import generate_key
-from restante_agent.types.claims import Ack, Claim, FailureOutcome, Reject, Release
+from restante_agent.types.claims import Claim, StopReason, Summary
 from restante_agent.types.inbox import State
-from restante_agent.worker.actions import (
+from restante_agent.types.outcomes import (
+    Ack,
     Action,
+    FailureOutcome,
+    Outage,
+    Reject,
+)
+from restante_agent.worker.actions import (
     ack_or_reject,
     action_for_error,
     action_for_result,
@@ -68,13 +75,13 @@ from restante_agent.worker.actions import (
     replace_release,
 )
 from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
-from restante_agent.worker.delivery import Delivery, Stopped, StopReason
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.journal import Journal, Position
 from restante_agent.worker.outage import HandlerStart
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import Finished, Settler, is_refused_batch
-from restante_agent.worker.state import Outcome, Summary, WorkerState
+from restante_agent.worker.state import Outcome, WorkerState
 from restante_agent.worker.stream import NotificationListener
 
 log = logging.getLogger("restante_agent")
@@ -242,9 +249,9 @@ class Worker:
         state, ending = self._state, get_ending(action) if action else None
         with state.changed:
             was_active = state.outage.is_active
-            if action and isinstance(ending, Release) and (reason := ending.outage):
-                delay = state.outage.record_outage(delivery, start, reason, ending.delay_seconds)
-                action = replace_release(action, Release(delay, outage=reason))
+            if action and isinstance(ending, Outage):
+                delay = state.outage.record_outage(delivery, start, ending.reason, ending.seconds)
+                action = replace_release(action, Outage(ending.reason, delay))
             else:
                 state.outage.record_result(delivery, start, ending)
             if was_active or state.outage.is_active:
@@ -474,8 +481,7 @@ class Worker:
                     return make_untried_release(delivery.event)
                 except (Exception, SystemExit) as error:
                     action = action_for_error(delivery, error, self._config.outage_errors)
-                    is_outage = isinstance(action, Release) and action.outage
-                    if not (is_outage or isinstance(error, Stopped)):
+                    if not (isinstance(action, Outage) or isinstance(error, Stopped)):
                         event_id = delivery.event.event_id
                         log.warning(
                             "Handler failed event_id=%s error=%r", event_id, error, exc_info=error

@@ -16,9 +16,15 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from restante_agent.types.claims import Ack, Reject, Release
+from restante_agent.types.outcomes import (
+    Ack,
+    Ask,
+    AttemptFailed,
+    Ending,
+    Outage,
+)
 from restante_agent.worker.backoff import format_now
-from restante_agent.worker.delivery import Delivery, Outage
+from restante_agent.worker.delivery import Delivery
 
 log = logging.getLogger("restante_agent")
 
@@ -100,21 +106,18 @@ class OutageWait:
             self._probe_at = max(self._probe_at, now + seconds)
         return None
 
-    def record_result(
-        self, delivery: Delivery, start: HandlerStart, ending: Ack | Release | Reject | None
-    ) -> None:
+    def record_result(self, delivery: Delivery, start: HandlerStart, ending: Ending | None) -> None:
         """Record any other end of a delivery. Only real work that acks or asks ends the wait."""
         self._reports.pop(delivery.event.event_id, None)
         if not self.is_active:
             return
-        has_succeeded = isinstance(ending, Ack) or (isinstance(ending, Release) and ending.ask)
-        did_work = has_succeeded and not (delivery.skipped or delivery.completed)
+        did_work = isinstance(ending, Ack | Ask) and not (delivery.skipped or delivery.completed)
         if did_work and start.step == self._step:
             self._recover()
         elif delivery is self.probe:
             self.probe = None
             # The outage may be the cause of a failure, so attempts are used slowly.
-            if isinstance(ending, Release) and ending.error:
+            if isinstance(ending, AttemptFailed):
                 self._probe_at = self._monotonic() + FIRST_WAIT_SECONDS
 
     def limit_wait(self, seconds: float) -> None:

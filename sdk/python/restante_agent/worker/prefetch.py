@@ -10,7 +10,8 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from restante_agent.types.claims import ClaimedEvent, Release
+from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types.outcomes import Release
 from restante_agent.worker.delivery import Delivery
 
 MAX_PREFETCH = 250

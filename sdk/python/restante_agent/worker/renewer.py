@@ -24,9 +24,9 @@ from restante_agent.errors import (
     RestanteError,
     StaleClaim,
 )
-from restante_agent.types.claims import Renew, Settlement
+from restante_agent.types.claims import Renew, Settlement, StopReason
 from restante_agent.worker.backoff import AccessLog
-from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.state import WorkerState
 
 log = logging.getLogger("restante_agent")

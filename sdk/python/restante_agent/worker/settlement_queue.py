@@ -30,18 +30,25 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.resources.leases import decode_results
-from restante_agent.types.claims import Ack, Reject, Release, Settlement, SettleResult
-from restante_agent.types.turns import Turn
+from restante_agent.types.claims import Settlement, SettleResult, StopReason
+from restante_agent.types.outcomes import (
+    Ack,
+    Action,
+    AnyRelease,
+    AttemptFailed,
+    Outage,
+    Reject,
+    Turn,
+)
 from restante_agent.worker.actions import (
     RETRIED_ERRORS,
-    Action,
     find_failure,
     get_outcome,
     log_quarantine,
     needs_more_scopes,
     settle_once,
 )
-from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.prefetch import make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
@@ -312,8 +319,8 @@ class Settler:
             self._retry([item], delay=0.0, alone=item.alone)
             return
         # After a lost response, the lease may have ended because the first request succeeded.
-        own_endings = ((Release, "released"), (Reject, "quarantined"))
-        if item.failures and (type(item.action), reason) in own_endings:
+        own_reason = "quarantined" if isinstance(item.action, Reject) else "released"
+        if item.failures and isinstance(item.action, AnyRelease | Reject) and reason == own_reason:
             self._finish(item, get_outcome(item.action))
         else:
             item.delivery.stop(StopReason.LEASE_LOST)
@@ -356,11 +363,8 @@ def _measure(action: Action) -> int:
     content: object = None
     if isinstance(action, Ack):
         content = action.result
-    elif isinstance(action, Reject):
+    elif isinstance(action, Reject | Outage):
         content = action.reason
-    elif isinstance(action, Release) and action.error is not None:
-        error = action.error
-        content = [error.code, error.message, error.trace, error.reference]
-    elif isinstance(action, Release):
-        content = action.outage
+    elif isinstance(action, AttemptFailed):
+        content = [action.code, action.message, action.trace, action.reference]
     return ITEM_OVERHEAD_BYTES + (0 if content is None else len(_json.dumps(content)))

@@ -6,7 +6,7 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 from functools import partial
 from random import Random
@@ -16,42 +16,15 @@ import anyio
 
 from restante_agent._internal.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
-from restante_agent.types.claims import Claim, ClaimedEvent, Failure
+from restante_agent.types.claims import Claim, ClaimedEvent, StopReason
+from restante_agent.types.outcomes import AttemptFailed
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
-from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.journal import Position
 from restante_agent.worker.lease_table import LeaseTable
 from restante_agent.worker.outage import OutageWait
 
 log = logging.getLogger("restante_agent")
-
-
-@dataclass(frozen=True, slots=True)
-class Summary:
-    """The number of deliveries in a run, by outcome.
-
-    Attributes:
-        claimed: All deliveries.
-        acked: Handled and acknowledged.
-        known: Acknowledged without running the handler, because it had already succeeded.
-        released: Released without an error, by the handler, in an outage or before it started.
-        failed: Released as a failed attempt.
-        rejected: Moved to quarantine.
-        stale: The lease was lost before the event was settled.
-        stopped: The handler stopped because the lease was lost.
-        unsettled: No settle request succeeded, so the lease will expire.
-
-    """
-
-    claimed: int = 0
-    acked: int = 0
-    known: int = 0
-    released: int = 0
-    failed: int = 0
-    rejected: int = 0
-    stale: int = 0
-    stopped: int = 0
-    unsettled: int = 0
 
 
 class Outcome(StrEnum):
@@ -106,7 +79,7 @@ class WorkerState:
         self.outage = OutageWait(clock.monotonic)
         self.leases = LeaseTable(random=random)
         self.lapsed_claims: set[str] = set()  # They may have attempts to get back, and no handler.
-        self.late_failures: dict[Delivery, Failure] = {}  # Unreported, and without a lease.
+        self.late_failures: dict[Delivery, AttemptFailed] = {}  # Unreported, and without a lease.
         self.is_claiming = False
         self.counts: Counter[str] = Counter()
         self.head: Position | None = None  # The latest known head of the inbox.
@@ -147,7 +120,9 @@ class WorkerState:
             deliveries = [*self.leases.deliveries(), *self.late_failures]
         return [item.event.event_id for item in deliveries if item.claim_id == claim_id]
 
-    def finish(self, delivery: Delivery, outcome: Outcome, failure: Failure | None = None) -> None:
+    def finish(
+        self, delivery: Delivery, outcome: Outcome, failure: AttemptFailed | None = None
+    ) -> None:
         """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
         self._log_event("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
         self.leases.remove(delivery)

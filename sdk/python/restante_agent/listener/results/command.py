@@ -10,8 +10,12 @@ from restante_agent import _json
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.environment import list_secret_values
-from restante_agent.types.claims import Ack, Release
-from restante_agent.worker.actions import Action, make_failure
+from restante_agent.types.outcomes import (
+    Ack,
+    Action,
+    AttemptFailed,
+)
+from restante_agent.worker.actions import make_failure
 from restante_agent.worker.delivery import Delivery
 
 
@@ -36,11 +40,11 @@ class ResultCommand(CommandHandler):
             action = command(delivery)
         finally:
             Path(file.name).unlink(missing_ok=True)
-        if isinstance(action, Release) and (error := action.error):
+        if isinstance(action, AttemptFailed):
             # The sender reads the message, and the command's output can contain its token.
             message = "The --on-result command failed. See the trace or the listener's log."
-            code, output = f"on_result_{error.code}", error.trace or error.message
-            return Release(error=make_failure(code, message, error.outcome, output))
+            code, output = f"on_result_{action.code}", action.trace or action.message
+            return make_failure(code, message, action.outcome, output)
         return Ack(result) if isinstance(action, Ack) else action
 
     def _read_result(self, delivery: Delivery, child: ChildProcess) -> Action:

@@ -9,13 +9,26 @@ from dataclasses import dataclass, replace
 
 from restante_agent import _json
 from restante_agent.client import Client
-from restante_agent.errors import CONTENT_ERRORS, PayloadTooLarge, RestanteError, TurnConflict
+from restante_agent.errors import (
+    CONTENT_ERRORS,
+    PayloadTooLarge,
+    RestanteError,
+    Stopped,
+    TurnConflict,
+)
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.results.command import ResultCommand
 from restante_agent.listener.results.store import ResultStore
-from restante_agent.types.claims import Ack, Answer, Reject, Release, RunReport, Settlement
-from restante_agent.worker.actions import Action, action_for_result, reject_result
-from restante_agent.worker.delivery import Delivery, Outage, Stopped
+from restante_agent.types.claims import Answer, RunReport, Settlement
+from restante_agent.types.outcomes import (
+    Ack,
+    Action,
+    Ask,
+    Outage,
+    Reject,
+)
+from restante_agent.worker.actions import action_for_result, reject_result
+from restante_agent.worker.delivery import Delivery
 
 log = logging.getLogger("restante_agent")
 
@@ -95,7 +108,7 @@ class ResultHandler:
             code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
             return reject_result(event.event_id, code, error)
         if ask_in:
-            return Release(ask=ask_in.build_question(event, QUESTION_TYPE, payload))
+            return Ask(ask_in.build_question(event, QUESTION_TYPE, payload))
         if self.command is None:
             return Ack(result)
         delivery.run = replace(delivery.run or RunReport(), step="Delivering the result")

@@ -21,7 +21,7 @@ from restante_agent.listener.results.command import ResultCommand
 from restante_agent.listener.results.handler import ResultHandler
 from restante_agent.listener.results.store import ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
-from restante_agent.worker.actions import Action
+from restante_agent.types.outcomes import Action
 from restante_agent.worker.delivery import Delivery
 
 COMMAND_TIMEOUT_SECONDS = 10 * 60
