@@ -160,10 +160,10 @@ class OutboxCrash:
         """Return the payloads of an agent's events, by sequence number."""
         events: list[Purchase] = []
         with Client(self.system.served.url, client_id, secret) as client:
-            page = client.read(0, limit=100)
+            page = client.events.list(0, limit=100)
             while page.events:
                 events += [Purchase(**event.payload) for event in page.events]
-                page = client.read(page.events[-1].sequence_number, limit=100)
+                page = client.events.list(page.events[-1].sequence_number, limit=100)
         return events
 
     def run_command(self, *words: str) -> str:

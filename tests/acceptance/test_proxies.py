@@ -225,8 +225,8 @@ def test_signed_requests_work_through_proxy(
         (event,) = client.claim().events
         assert event.producer.signed
         for key in ("a/b", "a b~é?#%;:@+", "заметки/1"):
-            client.memory_put("p", key, key)
-            assert client.memory_get("p", key).value == key
+            client.memory.put("p", key, key)
+            assert client.memory.get("p", key).value == key
 
 
 @pytest.fixture(scope="module")

@@ -100,8 +100,8 @@ def approve_tool_call(system: UnattendedSystem) -> None:
     system.phone.accept_call(message["click"], "Write", text)
     assert system.model.peek_call().push == asking
     assert file.read_text() == text
-    (question,) = system.approvals.read().events
-    assert system.inbox.receipt(question.event_id).raw["answered_by"]["email"] == MEMBER
+    (question,) = system.approvals.events.list().events
+    assert system.inbox.receipts.get(question.event_id).raw["answered_by"]["email"] == MEMBER
 
 
 def assert_conversations_continued(system: UnattendedSystem, restarted: Push) -> None:
@@ -146,8 +146,8 @@ def test_fifty_webhooks_complete_once_despite_faults(
     assert_conversations_continued(system, restarted)
     assert second.stop() == 0
     assert second.log.read_text().count("Starting a new conversation") == 1
-    assert len(system.inbox.read(limit=100).events) == 50
-    assert len(system.approvals.read().events) == approvals
+    assert len(system.inbox.events.list(limit=100).events) == 50
+    assert len(system.approvals.events.list().events) == approvals
     assert len(system.wait_for_notifications(approvals)) == approvals
 
 

@@ -104,13 +104,13 @@ class UnattendedSystem:
         self._github.deliver_all(
             [Body(body.name, {**body.payload, "pull_request": pull}) for pull in pulls]
         )
-        for push, event in zip(pushes, self.inbox.read(limit=100).events, strict=True):
+        for push, event in zip(pushes, self.inbox.events.list(limit=100).events, strict=True):
             assert (event.status, event.raw["producer"]["signed"]) == ("pending", True)
             self._event_ids[push] = event.event_id
 
     def wait_for_event(self, push: Push, status: str) -> EventDetail:
         def find() -> EventDetail | None:
-            event = self.inbox.event(self._event_ids[push])
+            event = self.inbox.events.get(self._event_ids[push])
             return event if event.status == status else None
 
         return wait_until(find, f"{push} to be {status}", timeout_seconds=PATIENCE_SECONDS)

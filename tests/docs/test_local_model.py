@@ -88,7 +88,7 @@ def test_answers_a_waiting_question_and_a_killed_server_uses_no_attempt(
     model.process.signal(signal.SIGSTOP)
     interrupted = agent.publish(text=QUESTION)  # It has only one attempt.
     with agent.account.client() as client:
-        wait_until(lambda: client.receipt(interrupted).status == "claimed", "the claim")
+        wait_until(lambda: client.receipts.get(interrupted).status == "claimed", "the claim")
     wait_until(is_calling_the_model, "a request to the model")
     model.process.kill()
     wait_until(lambda: "An outage began" in agent.process.log.read_text(), "an outage")

@@ -109,10 +109,13 @@ class GuideAgent:
 
             def has_ended() -> bool:
                 assert self.process.is_running(), self.process.tail()
-                return client.receipt(event_id, wait_seconds=1).status not in ("pending", "claimed")
+                return client.receipts.get(event_id, wait_seconds=1).status not in (
+                    "pending",
+                    "claimed",
+                )
 
             wait_until(has_ended, "the event to end", timeout_seconds=120)
-            receipt = client.receipt(event_id)
+            receipt = client.receipts.get(event_id)
         assert receipt.status == status, self.process.tail()
         return receipt.result
 

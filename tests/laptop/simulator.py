@@ -126,7 +126,7 @@ class Simulation(Server):
 
     def wait_for_status(self, event_id: str, status: str) -> Receipt:
         def find() -> Receipt | None:
-            receipt = self.sender.receipt(event_id)
+            receipt = self.sender.receipts.get(event_id)
             return receipt if receipt.status == status else None
 
         return wait_for(find, f"{event_id} to be {status}")

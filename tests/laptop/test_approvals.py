@@ -24,7 +24,7 @@ def test_call_that_is_accepted_during_a_sleep_runs_once(simulation: Simulation) 
     options = f"--folder={station.folder}", "--tools=Bash", "--approvals=approvals"
     laptop.start(*COMMAND, "listen", "--harness=claude", "--prompt=Work.", *options)
     laptop.wait_for_log("Waiting for approval")
-    (question,) = simulation.sender.receipts(recipient=inbox.client_id).events
+    (question,) = simulation.sender.receipts.list(recipient=inbox.client_id).events
     laptop.suspend(4 * HOUR)
     simulation.wait_for_status(event_id, "claimed")
 
@@ -42,5 +42,5 @@ def test_call_that_is_accepted_during_a_sleep_runs_once(simulation: Simulation) 
     (station.folder / "gate").touch()
     assert simulation.wait_for_status(event_id, "completed").attempts == 1
     assert calls.read_text() == "ran\n"
-    assert len(simulation.sender.receipts(recipient=inbox.client_id).events) == 1
+    assert len(simulation.sender.receipts.list(recipient=inbox.client_id).events) == 1
     assert len(model.requests) == 2

@@ -75,12 +75,12 @@ def test_failing_handler_runs_max_attempts_times(simulation: Simulation, name: s
     )
 
     def has_failed() -> bool:
-        receipt = simulation.sender.receipt(event_id)
+        receipt = simulation.sender.receipts.get(event_id)
         return receipt.status == "quarantined" and "always" in str(receipt.last_error)
 
     wait_for(has_failed, "a quarantine with the handler's error")
     for laptop in laptops:
         laptop.listener.stop()
     assert has_failed()
-    assert simulation.sender.receipt(event_id).attempts == MAX_ATTEMPTS
+    assert simulation.sender.receipts.get(event_id).attempts == MAX_ATTEMPTS
     assert len(simulation.list_starts()) == MAX_ATTEMPTS

@@ -37,12 +37,12 @@ class Scenario:
         machine.listen("--confirm=Post?", f"--on-result={POST}", "--drain=0", *options)
 
     def list_questions(self) -> list[str]:
-        receipts = self.simulation.sender.receipts(correlation_id=self.event_id).events
+        receipts = self.simulation.sender.receipts.list(correlation_id=self.event_id).events
         return [r.event_id for r in receipts if r.type == "result.confirmation"]
 
     def wait_for_question(self, attempts: int = 0) -> str:
         (question_id,) = wait_for(self.list_questions, "the question")
-        found = self.simulation.sender.receipt(self.event_id)
+        found = self.simulation.sender.receipts.get(self.event_id)
         assert (found.status, found.waiting_for, found.attempts) == ("pending", "answer", attempts)
         return question_id
 

@@ -27,7 +27,7 @@ def test_events_of_one_key_outlast_dark_wakes_and_complete_in_order(
     simulation: Simulation, laptop: Laptop, max_attempts: int | None
 ) -> None:
     def is_claimed(event_id: str) -> bool:
-        return simulation.sender.receipt(event_id).status == "claimed"
+        return simulation.sender.receipts.get(event_id).status == "claimed"
 
     laptop.listen()
     laptop.wait_for_log("Stream is ready")
@@ -92,7 +92,7 @@ def test_laptops_that_take_over_in_turn_use_no_attempt_and_keep_no_partial_outpu
         awake, asleep = asleep, awake
         awake.open_lid()
         wait_for(partial(has_started_or_ended, simulation, event_id, start), "the next start")
-        assert simulation.sender.receipt(event_id).result is None
+        assert simulation.sender.receipts.get(event_id).result is None
         commands.append(simulation.wait_for_start(start))
     asleep.open_lid()
     for command in commands[:-1]:
@@ -102,7 +102,7 @@ def test_laptops_that_take_over_in_turn_use_no_attempt_and_keep_no_partial_outpu
 
 
 def has_started_or_ended(simulation: Simulation, event_id: str, start: int) -> bool:
-    has_ended = simulation.sender.receipt(event_id).status not in ("pending", "claimed")
+    has_ended = simulation.sender.receipts.get(event_id).status not in ("pending", "claimed")
     return has_ended or len(simulation.list_starts()) >= start
 
 
@@ -132,7 +132,7 @@ def test_event_that_kills_its_listener_is_quarantined_after_five_runs(
     simulation.end_command(healthy)
     simulation.assert_completed(healthy)
     assert simulation.list_starts() == [poison] * 5 + [healthy]
-    assert not simulation.sender.receipt(poison).resumable
+    assert not simulation.sender.receipts.get(poison).resumable
 
 
 def test_paused_command_ends_with_its_listener(simulation: Simulation, laptop: Laptop) -> None:
@@ -177,7 +177,7 @@ def test_cancelling_or_disabling_stops_a_run_with_a_long_lease(
     cancelled, interrupted = simulation.publish(), simulation.publish()
     laptop.listen("--lease=43200")
     command = simulation.wait_for_start()
-    simulation.sender.cancel(cancelled, reason="It is no longer needed.")
+    simulation.sender.events.cancel(cancelled, reason="It is no longer needed.")
     simulation.pass_time(20)
     wait_for_exit(command)
     simulation.wait_for_status(cancelled, "cancelled")
@@ -186,7 +186,7 @@ def test_cancelling_or_disabling_stops_a_run_with_a_long_lease(
     simulation.administer("POST", f"{agent}/disable")
     simulation.pass_time(20)
     wait_for_exit(command)
-    assert simulation.sender.receipt(interrupted).result is None
+    assert simulation.sender.receipts.get(interrupted).result is None
 
 
 @pytest.mark.parametrize("part", ["request", "response"])

@@ -55,7 +55,9 @@ def wait_for_running(simulation: Simulation, events: list[str]) -> str:
 
     def find() -> str | None:
         started = [event_id for event_id in simulation.list_starts() if event_id in events]
-        return next((e for e in started if simulation.sender.receipt(e).status == "claimed"), None)
+        return next(
+            (e for e in started if simulation.sender.receipts.get(e).status == "claimed"), None
+        )
 
     return wait_for(find, "a command to run")
 
@@ -103,7 +105,7 @@ def test_each_command_runs_once_and_the_person_gets_only_questions(
             simulation.served.restart()
         pass_night(simulation, laptop, list(events))
         simulation.answer(
-            simulation.sender.receipts(recipient=inbox.client_id).events[day].event_id
+            simulation.sender.receipts.list(recipient=inbox.client_id).events[day].event_id
         )
         laptop.open_lid()
         for event_id in (asking, *events):

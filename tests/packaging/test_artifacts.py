@@ -31,7 +31,7 @@ from restante_agent import Agent, Client, Publication
 client = Client.from_environment()
 (event,) = client.publish(Publication(recipients=["bob"], type="t", payload={"n": 1})).events
 Agent(client, lambda delivery: {"n": delivery.event.payload["n"] + 1}).run(until_empty=True)
-print(client.receipt(event.event_id).result["n"])
+print(client.receipts.get(event.event_id).result["n"])
 """
 JAVASCRIPT_AGENT = """
 import { Agent, Client } from "restante-agent";

@@ -33,7 +33,7 @@ def test_demo_event_is_claimed_released_and_handled(
     assert proxy.call("claim")["leases"]
     proxy.process.kill()
     with agent.client() as client:
-        wait_until(lambda: not client.stats().claimed, "the watchdog to release the lease")
+        wait_until(lambda: not client.inbox.stats().claimed, "the watchdog to release the lease")
     done = agent.run("listen", "--print", "--until-empty", state=tmp_path)
 
     assert "acked 1" in done.stdout, done.stderr

@@ -53,11 +53,11 @@ def connect_and_publish() -> Client:
 def forked_children_get_their_own_responses() -> None:
     def read(number: int) -> None:
         with client:
-            assert {client.memory_get("demo", f"key{number}").value for _ in range(40)} == {number}
+            assert {client.memory.get("demo", f"key{number}").value for _ in range(40)} == {number}
 
     client = Client.from_environment()
     for number in range(4):
-        client.memory_put("demo", f"key{number}", number)
+        client.memory.put("demo", f"key{number}", number)
     for child in [fork(partial(read, number)) for number in range(4)]:
         expect_exit(child)
     read(0)
@@ -72,13 +72,13 @@ def fork_during_a_token_refresh_blocks_nobody() -> None:
 
     def call_after_parent() -> None:
         done.wait()
-        client.stats()
+        client.inbox.stats()
         assert login.try_lock()
 
     client, done = Client(login.base_url, login=login, sleep=wait_for_lock, sign=True), FORK.Event()
     assert login.try_lock()
     with client, ThreadPoolExecutor() as pool:
-        call = pool.submit(client.stats)
+        call = pool.submit(client.inbox.stats)
         waiting.wait()
         child = fork(call_after_parent)
         login.unlock()
@@ -91,7 +91,7 @@ def fork_during_a_token_refresh_blocks_nobody() -> None:
 def forked_children_share_one_signing_key() -> None:
     def sign() -> None:
         barrier.wait()
-        client.stats()
+        client.inbox.stats()
         keys.put(client.session.shared.signing.issued_key)
 
     client, barrier, keys = Client.from_environment(sign=True), FORK.Barrier(6), FORK.SimpleQueue()
@@ -131,7 +131,7 @@ def clients_results_and_errors_cross_a_spawned_pool() -> None:
         submit = partial(pool.submit, call_and_close, client)
         assert submit(count_pages, Reader(client)).result() == 1
         assert submit(client.claim).result().events[0].type == "note"
-        error = submit(client.event, f"evt_{'0' * 32}").exception()
+        error = submit(client.events.get, f"evt_{'0' * 32}").exception()
     assert isinstance(error, NotFound)
     assert error.status == 404
 
@@ -139,7 +139,7 @@ def clients_results_and_errors_cross_a_spawned_pool() -> None:
 def async_client_serves_several_event_loops() -> None:
     async def call() -> None:
         client.forget_tokens()
-        await asyncio.gather(client.stats(), client.stats())
+        await asyncio.gather(client.inbox.stats(), client.inbox.stats())
 
     client = AsyncClient.from_environment()
     with ThreadPoolExecutor(2) as pool:
@@ -149,7 +149,7 @@ def async_client_serves_several_event_loops() -> None:
 def login_is_refreshed_at_exit() -> None:
     client = Client.from_environment(sign=True)  # A new signing key needs a new token.
     atexit.register(client.close)
-    atexit.register(client.stats)
+    atexit.register(client.inbox.stats)
 
 
 def children_of_a_handler_end_normally() -> None:

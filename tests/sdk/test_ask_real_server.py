@@ -29,7 +29,7 @@ from restante_agent import (
 )
 from restante_agent.cli.main import main
 from testkit.waiting import wait_until
-from tests.sdk.agents import running
+from tests.sdk.agents.list import running
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 
 pytestmark = pytest.mark.slow
@@ -102,7 +102,7 @@ def test_ask_returns_the_result_or_the_reason(
 def test_cancellation_and_expiry_raise_with_the_reason(server: Server, client: Client) -> None:
     server.named_agent("offline")
     event_id = ask_without_waiting(client, "offline")
-    client.cancel(event_id, reason="Too late.", project=PROJECT)
+    client.events.cancel(event_id, reason="Too late.", project=PROJECT)
     with pytest.raises(AskFailed, match=r"cancelled.*Too late"):
         client.wait_for_result(event_id)
     with pytest.raises(AskFailed, match=r"expired.*expires_at"):
@@ -133,8 +133,8 @@ def test_ask_by_capability_follows_rerouting(server: Server, client: Client) -> 
     assert client.wait_for_result(event_id) == 5
     report = client.claim(wait_seconds=30).events[0].delivery_report
     assert report is not None
-    assert client.assignment(report.assignment_id or "").result == report.result == 5
-    assert [entry.name for entry in client.agents(capability="sum")] == ["first", "second"]
+    assert client.assignments.get(report.assignment_id or "").result == report.result == 5
+    assert [entry.name for entry in client.agents.list(capability="sum")] == ["first", "second"]
 
 
 def test_threaded_agents_that_ask_each_other_both_finish(
@@ -235,7 +235,7 @@ def test_chain_of_questions_unwinds_without_retries(
             stack.enter_context(answering(account, lambda _: own.ask(**target), tmp_path))
         with pytest.raises(AskFailed) as raised:
             own.ask(**target, timeout=120)
-        assert own.stats().head == 4
+        assert own.inbox.stats().head == 4
     expected = "loop" if kind == "capability" else "loop: The event has 3 hops, but"
     assert raised.value.is_loop
     assert raised.value.reason.startswith(expected)
@@ -286,23 +286,23 @@ def test_posts_and_assignments_get_the_cause_and_keys_ignore_it(
     server: Server, client: Client
 ) -> None:
     member = server.named_agent("member")
-    room = client.create_room("team", ["member"])
+    room = client.rooms.create("team", ["member"])
     note = Publication(recipients=["member"], type="note", payload={})
     with caused_by("evt_one"):
-        client.post(room.room_id, "Hello")
-        task = client.assign({}, candidates=["member"])
+        client.rooms.post(room.room_id, "Hello")
+        task = client.assignments.create({}, candidates=["member"])
         first = client.publish(note, idempotency_key="once")
     with caused_by("evt_two"):
         (repeat,) = client.publish(note, idempotency_key="once").events
     assert (repeat.event_id, repeat.existing) == (first.events[0].event_id, True)
-    assert client.cancel_assignment(task.assignment_id, reason="No.").state == "cancelled"
+    assert client.assignments.cancel(task.assignment_id, reason="No.").state == "cancelled"
     with member.client() as own:
-        assert [event.causation_id for event in own.read().events] == ["evt_one"] * 3
-        assert [post.content for post in own.posts(room.room_id).posts] == ["Hello"]
-        assert [item.name for item in own.rooms()] == ["team"]
-        client.remove_room_member(room.room_id, "member")
+        assert [event.causation_id for event in own.events.list().events] == ["evt_one"] * 3
+        assert [post.content for post in own.rooms.list_posts(room.room_id).posts] == ["Hello"]
+        assert [item.name for item in own.rooms.list()] == ["team"]
+        client.rooms.remove_member(room.room_id, "member")
         with pytest.raises(NotFound):
-            own.room(room.room_id)
+            own.rooms.get(room.room_id)
 
 
 @pytest.fixture
@@ -366,8 +366,8 @@ def test_ask_survives_a_server_restart(server: Server, client: Client) -> None:
     survivor = server.named_agent("survivor")
     with ThreadPoolExecutor(1) as pool, survivor.client() as own:
         answer = pool.submit(client.ask, "survivor", {}, timeout=100)
-        wait_until(lambda: own.stats().head, "the question is published")
+        wait_until(lambda: own.inbox.stats().head, "the question is published")
         server.served.restart()
         answer_next(survivor, "still here")
         assert answer.result() == "still here"
-        assert own.stats().head == 1
+        assert own.inbox.stats().head == 1

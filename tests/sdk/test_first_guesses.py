@@ -37,7 +37,7 @@ from restante_agent.worker.actions import (
     find_raised_outcome,
     remove_trace,
 )
-from tests.sdk.agents import make_agent, make_delivery
+from tests.sdk.agents.list import make_agent, make_delivery
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer
@@ -77,10 +77,9 @@ def test_dict_works_wherever_a_publication_does(client: Client) -> None:
     event = EVENT | {"expires_at": "2031-05-01T00:00:00.000000Z", "backoff": {"base_seconds": 2}}
     calls = Calls(client.session)
     assert calls.publish_many([event]).request.body == {"events": [event]}
-    assert calls.publish_to(AGENT, MESSAGE).request.body == MESSAGE
-    assert calls.turn(publish=[event]).request.body == {"publish": [event]}
-    assert calls.update_schedule("sch_1", event=event).request.body == {"event": event}
-    assert (calls.create_schedule("a", "@daily", event).request.body or {})["event"] == event
+    assert calls.leases.turn(publish=[event]).request.body == {"publish": [event]}
+    assert calls.schedules.update("sch_1", event=event).request.body == {"event": event}
+    assert (calls.schedules.create("a", "@daily", event).request.body or {})["event"] == event
     assert action_for_result(make_delivery(), Turn(publish=[EVENT])) == Turn(
         ack=Ack(), publish=(Publication(**EVENT, causation_id="evt_1"),)
     )
@@ -98,9 +97,9 @@ def test_dict_works_wherever_a_publication_does(client: Client) -> None:
         (lambda client: client.publish(PAYLOAD, to=AGENT), r"as client.publish\(to, payload"),
         (lambda client: client.ack("evt_1"), r"as client.ack\(event_id, claim_generation, \*"),
         (lambda client: client.ask(AGENT, PAYLOAD, 5), r"as client.ask\(to, payload, \*"),
-        (lambda client: client.receipt(PUBLISHED), "its event_id"),
+        (lambda client: client.receipts.get(PUBLISHED), "its event_id"),
         (lambda client: client.wait_for_result(PUBLISHED), "its event_id"),
-        (lambda client: client.settle([Settlement("evt_1", 1, ACK_CLASS)]), r"Ack\(\)"),
+        (lambda client: client.leases.settle([Settlement("evt_1", 1, ACK_CLASS)]), r"Ack\(\)"),
         (lambda _: PublishResult(events=(PUBLISHED, PUBLISHED)).event_id, r"events\[0\].event_id"),
     ],
 )

@@ -59,32 +59,32 @@ def test_put_get_patch_and_delete(server: Server) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         key = "répertoire/a b?#%"
-        first = client.memory_put(PROJECT, key, {"n": 2**70, "x": None}, if_version=0)
+        first = client.memory.put(PROJECT, key, {"n": 2**70, "x": None}, if_version=0)
         assert (first.version, first.value, first.deleted) == (1, {"n": 2**70, "x": None}, False)
-        assert client.memory_get(PROJECT, key) == first
-        merged = client.memory_patch(PROJECT, key, {"x": 1}, if_version=1)
+        assert client.memory.get(PROJECT, key) == first
+        merged = client.memory.patch(PROJECT, key, {"x": 1}, if_version=1)
         assert merged.value == {"n": 2**70, "x": 1}
         with pytest.raises(VersionConflict) as refused:
-            client.memory_put(PROJECT, key, 1, if_version=1)
+            client.memory.put(PROJECT, key, 1, if_version=1)
         assert refused.value.current_version == 2
-        gone = client.memory_delete(PROJECT, key)
+        gone = client.memory.delete(PROJECT, key)
         assert (gone.deleted, gone.value, gone.version) == (True, None, 3)
         with pytest.raises(NotFound):
-            client.memory_get(PROJECT, key)
-        assert client.memory_put(PROJECT, key, None).value is None
-        changes = client.memory_list(0)
+            client.memory.get(PROJECT, key)
+        assert client.memory.put(PROJECT, key, None).value is None
+        changes = client.memory.list(0)
         assert [(e.key, e.version) for e in changes.entries] == [(key, 4)]
         with pytest.raises(RevisionGone) as lost:
-            client.memory_list(9)
+            client.memory.list(9)
         assert lost.value.state_url is not None
-        assert client.state(lost.value.state_url).memory_revision == 4
+        assert client.inbox.state(lost.value.state_url).memory_revision == 4
 
 
 def test_service_writes_an_agents_memory(server: Server) -> None:
     agent, scribe = server.agent(*ALL), server.service("tenant:memory:write")
     with agent.client() as client, scribe.client() as writer:
-        entry = writer.memory_put(PROJECT, "k", 1, agent_id=agent.client_id)
-        (event,) = client.read().events
+        entry = writer.memory.put(PROJECT, "k", 1, agent_id=agent.client_id)
+        (event,) = client.events.list().events
         assert (event.type, event.payload["version"]) == ("memory_update", entry.version)
 
 
@@ -92,15 +92,15 @@ def test_view_catches_up_with_the_server(server: Server) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         for number in range(25):
-            client.memory_put(PROJECT, f"k{number}", number)
-        first = client.state(limit=10)
+            client.memory.put(PROJECT, f"k{number}", number)
+        first = client.inbox.state(limit=10)
         assert len(first.memory) == 10
-        assert client.state(page_token=first.next_page_token).next_page_token is None
+        assert client.inbox.state(page_token=first.next_page_token).next_page_token is None
         view = MemoryView()
         catch_up(client, view)
         assert view.values(PROJECT) == {f"k{number}": number for number in range(25)}
-        client.memory_delete(PROJECT, "k3")
-        view.take([client.memory_put(PROJECT, "k4", "new")])
+        client.memory.delete(PROJECT, "k3")
+        view.take([client.memory.put(PROJECT, "k4", "new")])
         catch_up(client, view)
         assert view.get(PROJECT, "k3") is None
         assert view.get(PROJECT, "k4").value == "new"  # type: ignore[union-attr]  # The key exists.
@@ -108,7 +108,7 @@ def test_view_catches_up_with_the_server(server: Server) -> None:
     async def likewise() -> None:
         other = MemoryView()
         async with agent.async_client() as client:
-            await client.memory_put(PROJECT, "async", 1)
+            await client.memory.put(PROJECT, "async", 1)
             await catch_up_async(client, other)
         assert other.values(PROJECT) == {**view.values(PROJECT), "async": 1}
 
@@ -129,13 +129,13 @@ def test_turn_applies_all_parts_or_none(server: Server) -> None:
             Settlement(one.event_id, 1, Ack({"n": 1})),
             Settlement(two.event_id, 1, Release(delay_seconds=60)),
         ]
-        done = client.turn(settlements, idempotency_key="first", **parts)
+        done = client.leases.turn(settlements, idempotency_key="first", **parts)
         assert [a.status for a in (*done.ack, *done.release)] == ["completed", "pending"]
         assert [(e.key, e.version) for e in done.memory] == [("k", 1)]
         assert [e.recipient_id for e in done.publish] == [other.client_id]
-        assert client.turn(settlements, idempotency_key="first", **parts).replayed
+        assert client.leases.turn(settlements, idempotency_key="first", **parts).replayed
         with pytest.raises(TurnConflict) as refused:
-            client.turn(settlements, **parts)
+            client.leases.turn(settlements, **parts)
         assert refused.value.is_stale
         assert {f["part"] for f in refused.value.failures} == {"ack", "release", "memory"}
         assert "memory[0]" in str(refused.value)
@@ -169,7 +169,7 @@ def test_handler_can_return_turns(server: Server, tmp_path: Path, kind: str) -> 
     agent, other = server.agent(*ALL), server.agent()
     with agent.client() as client:
         client.publish_many([make_publication(agent, n=n) for n in range(4)])
-        client.memory_put(PROJECT, "gone", 1)
+        client.memory.put(PROJECT, "gone", 1)
         seen: list[Delivery] = []
         handle = handler_results(other, seen)
         if kind == "blocking":
@@ -189,27 +189,27 @@ def test_handler_can_return_turns(server: Server, tmp_path: Path, kind: str) -> 
 
             summary = anyio.run(run)
         assert (summary.acked, summary.rejected, summary.failed) == (1, 1, 2)
-        assert client.receipt(seen[0].event.event_id).result == {"done": True}
-        assert client.memory_get(PROJECT, "k").value == 1
-        assert client.memory_get(PROJECT, "l").value == 2
+        assert client.receipts.get(seen[0].event.event_id).result == {"done": True}
+        assert client.memory.get(PROJECT, "k").value == 1
+        assert client.memory.get(PROJECT, "l").value == 2
         with pytest.raises(NotFound):
-            client.memory_get(PROJECT, "gone")
-        failed = client.event(seen[2].event.event_id).last_error
+            client.memory.get(PROJECT, "gone")
+        failed = client.events.get(seen[2].event.event_id).last_error
         assert failed is not None
         assert (failed["code"], failed["outcome"]) == ("turn_conflict", "none")
-        odd = client.event(seen[3].event.event_id).last_error
+        odd = client.events.get(seen[3].event.event_id).last_error
         assert odd is not None
         assert odd["code"] == "handler_result"
     with other.client() as reading:
-        assert [e.payload["n"] for e in reading.read().events] == [10]
+        assert [e.payload["n"] for e in reading.events.list().events] == [10]
 
 
 def test_recovery_hook_receives_the_whole_state(server: Server, tmp_path: Path) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         for number in range(5):
-            client.memory_put(PROJECT, f"k{number}", number)
-        client.memory_delete(PROJECT, "k0")
+            client.memory.put(PROJECT, f"k{number}", number)
+        client.memory.delete(PROJECT, "k0")
         client.publish(make_publication(agent, n=1))
         given: list[tuple[CursorGone, State | None]] = []
         runner = Agent(

@@ -39,21 +39,23 @@ def test_client_manages_a_schedule_although_responses_are_lost(real_server: Serv
     account, transport = real_server.agent(), LosingTransport()
     event = Publication(recipients=account.client_id, payload={"type": "tick"})
     with account.client(transport=transport, sleep=lambda _: None) as client:
-        created = client.create_schedule("leap", CRON, event, timezone="Asia/Tokyo", coalesce=False)
-        (found,) = client.schedules()
+        created = client.schedules.create(
+            "leap", CRON, event, timezone="Asia/Tokyo", coalesce=False
+        )
+        (found,) = client.schedules.list()
         assert (found.schedule_id, found.next_at) == (created.schedule_id, created.next_at)
         assert (found.timezone, found.coalesce, found.type) == ("Asia/Tokyo", False, "tick")
-        assert client.pause_schedule(found.schedule_id).paused
-        assert client.resume_schedule(found.schedule_id).next_at == created.next_at
-        assert client.schedule(found.schedule_id).event["payload"] == event.payload
+        assert client.schedules.pause(found.schedule_id).paused
+        assert client.schedules.resume(found.schedule_id).next_at == created.next_at
+        assert client.schedules.get(found.schedule_id).event["payload"] == event.payload
         tock = Publication(recipients=account.client_id, payload={"type": "tock"})
-        changed = client.update_schedule(found.schedule_id, timezone="UTC", event=tock)
+        changed = client.schedules.update(found.schedule_id, timezone="UTC", event=tock)
         assert (changed.cron, changed.timezone, changed.type) == (CRON, "UTC", "tock")
-        assert client.delete_schedule(found.schedule_id).schedule_id == found.schedule_id
+        assert client.schedules.delete(found.schedule_id).schedule_id == found.schedule_id
         with pytest.raises(NotFound):
-            client.delete_schedule(found.schedule_id)
+            client.schedules.delete(found.schedule_id)
         with pytest.raises(ValidationFailed, match="macros are not supported"):
-            client.create_schedule("daily", "@daily", event)
+            client.schedules.create("daily", "@daily", event)
     assert transport.lost == {"POST", "GET", "PATCH", "DELETE"}
 
 
@@ -65,13 +67,13 @@ def test_async_client_deletes_its_schedule_after_losing_the_publish_scope(
 
     async def create_and_delete() -> None:
         async with account.async_client() as client:
-            created = await client.create_schedule("leap", CRON, event)
+            created = await client.schedules.create("leap", CRON, event)
             grants = ["agent:demo:read"]
             real_server.administer("PUT", f"agents/{account.client_id}/grants", grants=grants)
-            assert (await client.schedule(created.schedule_id)).name == "leap"
-            assert len(await client.schedules()) == 1
-            await client.delete_schedule(created.schedule_id)
-            assert await client.schedules() == ()
+            assert (await client.schedules.get(created.schedule_id)).name == "leap"
+            assert len(await client.schedules.list()) == 1
+            await client.schedules.delete(created.schedule_id)
+            assert await client.schedules.list() == ()
 
     anyio.run(create_and_delete)
 

@@ -122,16 +122,18 @@ def test_assignment_behind_a_slow_event_moves_to_the_next_candidate(
     busy, idle = create_agent(server), create_agent(server)
     with busy.client() as client:
         *_, prefetched = publish(client, "fast", "fast", "fast", "endless", "fast")
-        assignment_id = client.assign(
+        assignment_id = client.assignments.create(
             {},
             candidates=[busy.client_id, idle.client_id],
             policy="in_order",
             unread_timeout_seconds=5,
         ).assignment_id
         start_worker(busy)
-        wait_until(lambda: client.receipt(prefetched).raw["claimed_at"], "an event is prefetched")
         wait_until(
-            lambda: client.assignment(assignment_id).agent_id == idle.client_id,
+            lambda: client.receipts.get(prefetched).raw["claimed_at"], "an event is prefetched"
+        )
+        wait_until(
+            lambda: client.assignments.get(assignment_id).agent_id == idle.client_id,
             "the idle agent has the assignment",
         )
 
@@ -144,7 +146,7 @@ def test_throttled_agent_runs_as_many_events_as_it_may_claim(
     with account.client() as client:
         ids = publish(client, *["fast", "fast", "fast", "slow"] * 6)
         assert wait_for_exit(start_worker(account)) == 0
-        assert [client.receipt(i).status for i in ids] == ["completed"] * 20 + ["pending"] * 4
+        assert [client.receipts.get(i).status for i in ids] == ["completed"] * 20 + ["pending"] * 4
 
 
 def test_last_attempt_is_acknowledged_before_the_next_event_crashes_the_worker(
@@ -156,7 +158,7 @@ def test_last_attempt_is_acknowledged_before_the_next_event_crashes_the_worker(
         (last_attempt,) = publish(client, "fast", max_attempts=1)
         publish(client, "poison")
         assert wait_for_exit(start_worker(account)) == -signal.SIGKILL
-        assert client.receipt(last_attempt).status == "completed"
+        assert client.receipts.get(last_attempt).status == "completed"
 
 
 def test_last_attempt_is_not_claimed_behind_another_event(

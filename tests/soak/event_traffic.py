@@ -112,31 +112,33 @@ def read_inbox(site: Installation, name: str) -> None:
 
 
 def assign_work(site: Installation, name: str) -> None:
-    task = site.sdk.assign({}, capability="work", project="main", policy="sticky", sticky_key=name)
+    task = site.sdk.assignments.create(
+        {}, capability="work", project="main", policy="sticky", sticky_key=name
+    )
     assert site.sdk.wait_for_result(task.assignment_id, project="main") == DONE
-    site.sdk.assign({}, candidates=["offline"], project="main", deadline_seconds=20)
+    site.sdk.assignments.create({}, candidates=["offline"], project="main", deadline_seconds=20)
 
 
 def use_room(site: Installation, name: str) -> None:
     members = [*WORKERS, "sender"]
-    room_id = site.sdk.create_room(name, members, project="main").room_id
-    site.sdk.post(room_id, name, project="main")
-    site.sdk.posts(room_id, 0)
+    room_id = site.sdk.rooms.create(name, members, project="main").room_id
+    site.sdk.rooms.post(room_id, name, project="main")
+    site.sdk.rooms.list_posts(room_id, 0)
     for member in members:
-        site.sdk.remove_room_member(room_id, member, project="main")
+        site.sdk.rooms.remove_member(room_id, member, project="main")
 
 
 def use_memory(site: Installation, name: str) -> None:
-    site.sdk.memory_put("main", name, {"a": 1})
-    site.sdk.memory_patch("main", name, {"b": 2})
-    assert site.sdk.memory_get("main", name).value == {"a": 1, "b": 2}
-    site.sdk.memory_delete("main", name)
+    site.sdk.memory.put("main", name, {"a": 1})
+    site.sdk.memory.patch("main", name, {"b": 2})
+    assert site.sdk.memory.get("main", name).value == {"a": 1, "b": 2}
+    site.sdk.memory.delete("main", name)
     site.agents["sender"].call("GET", "/agents/me/state")
 
 
 def use_schedules(site: Installation, name: str) -> None:
-    created = site.sdk.create_schedule(name, "0 3 * * *", _build_event("offline"))
-    site.sdk.delete_schedule(created.schedule_id, project="main")
+    created = site.sdk.schedules.create(name, "0 3 * * *", _build_event("offline"))
+    site.sdk.schedules.delete(created.schedule_id, project="main")
     running = site.agents["sender"].call("GET", f"/schedules/{site.schedule_id}")
     active_at = datetime.fromisoformat(running["last_published_at"] or running["created_at"])
     assert datetime.now(UTC) - active_at < MAX_SILENCE, "The schedule has stopped."

@@ -182,9 +182,9 @@ class Installation:
         stack.callback(self.console.client.close)
         self._configure()
         self.register_callback(self.agents["webhook"], "deliver")
-        self.sdk.create_room("everyone", WORKERS, project="main")
+        self.sdk.rooms.create("everyone", WORKERS, project="main")
         tick = Publication(recipients=WORKERS, project="main", type="tick", payload={})
-        self.schedule_id = self.sdk.create_schedule("tick", "* * * * *", tick).schedule_id
+        self.schedule_id = self.sdk.schedules.create("tick", "* * * * *", tick).schedule_id
         source = {"name": "github", "project": "main", "scheme": "github", "secret": SECRET}
         self.source = self.admin.call("POST", "/admin/sources", recipients=WORKERS, **source)
         self._start_programs()

@@ -1,6 +1,6 @@
 """The blocking and the async API client.
 
-Both take their methods from `Calls` and run the exchanges of `ApiSession`, so they differ only in
+Both take their methods from `Api` and run the exchanges of `ApiSession`, so they differ only in
 how they wait. Code that must work with both is written as coroutines against `AsyncApi`. For a
 blocking client, wrap it in `BlockingAdapter` and run the coroutine with `run_blocking`.
 """
@@ -18,7 +18,7 @@ from functools import partial, wraps
 from pathlib import Path
 from random import Random
 from threading import Lock
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast
 
 import anyio
 import httpx2
@@ -54,37 +54,28 @@ from restante_agent.protocol.transport import (
     NotificationStream,
     Transport,
 )
-from restante_agent.resources import Calls
+from restante_agent.resources import Api, R
 from restante_agent.resources.ask import ask, wait_for_result
 from restante_agent.resources.base import Call
+from restante_agent.resources.endpoints import (
+    Async,
+    Blocking,
+    Mode,
+    await_endpoints,
+    get_async_class,
+    show_result_type,
+)
+from restante_agent.resources.requests import build_get
 from restante_agent.types.stream import Frame
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _blocking(build: Callable[Concatenate[Calls, P], Call[T]]) -> Callable[Concatenate[Any, P], T]:
-    @wraps(build)
-    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self.perform(call_with_usage(build, Calls(self.session), *args, **kwargs))
-
-    return method
-
-
-def _async(
-    build: Callable[Concatenate[Calls, P], Call[T]],
-) -> Callable[Concatenate[Any, P], Awaitable[T]]:
-    @wraps(build)
-    async def method(self: AsyncApi, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await self.perform(call_with_usage(build, Calls(self.session), *args, **kwargs))
-
-    return method
-
-
 def _blocking_wait(
     start: Callable[Concatenate[ApiSession, P], Exchange[T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    @wraps(start)
+    @wraps(show_result_type(start))
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         client = self.with_options(retry=NO_RETRY)
         exchange = call_with_usage(start, client.session, *args, **kwargs)
@@ -97,7 +88,7 @@ def _blocking_wait(
 def _async_wait(
     start: Callable[Concatenate[ApiSession, P], Exchange[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    @wraps(start)
+    @wraps(show_result_type(start))
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         client = self.with_options(retry=NO_RETRY)
         exchange = call_with_usage(start, client.session, *args, **kwargs)
@@ -131,8 +122,19 @@ class _AsyncResources:
         await self.transport.aclose()
 
 
-class _BaseClient:
-    session: ApiSession
+class _BaseClient(Api[Mode]):
+    @abstractmethod
+    def perform(self, call: Call[Any]) -> Any:
+        """Send a `Call` and return its result. Only the SDK itself needs this."""
+
+    def _send(self, call: Call[Any]) -> Any:
+        return self.perform(call)
+
+    def _open_stream(self, after_cursor: int | None, silence_seconds: float) -> Exchange[object]:
+        headers = {"accept": "text/event-stream", "cache-control": "no-store"}
+        request = build_get(self._path("subscribe"), after_cursor=after_cursor)
+        session = replace(self.session, read_seconds=silence_seconds)
+        return session.exchange(replace(request, headers=headers, stream=True))
 
     @classmethod
     def from_environment(cls, **options: Any) -> Self:
@@ -171,7 +173,7 @@ class _BaseClient:
         self.session.shared.tokens.clear()
 
 
-class Client(_BaseClient):
+class Client(_BaseClient[Blocking]):
     """A thread-safe API client that fetches tokens, signs requests and retries automatically.
 
     >>> client = Client("https://inbox.example", "agt_...", "secret")
@@ -239,54 +241,6 @@ class Client(_BaseClient):
         self._key_file = _open_key_file(self.session, state_dir)
         self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
 
-    read = _blocking(Calls.read)
-    read_if_changed = _blocking(Calls.read_if_changed)
-    claim = _blocking(Calls.claim)
-    resume = _blocking(Calls.resume)
-    claims = _blocking(Calls.claims)
-    release_all = _blocking(Calls.release_all)
-    commit = _blocking(Calls.commit)
-    event = _blocking(Calls.event)
-    stats = _blocking(Calls.stats)
-    state = _blocking(Calls.state)
-    ack = _blocking(Calls.ack)
-    release = _blocking(Calls.release)
-    reject = _blocking(Calls.reject)
-    renew = _blocking(Calls.renew)
-    settle = _blocking(Calls.settle)
-    turn = _blocking(Calls.turn)
-    memory_get = _blocking(Calls.memory_get)
-    memory_put = _blocking(Calls.memory_put)
-    memory_patch = _blocking(Calls.memory_patch)
-    memory_delete = _blocking(Calls.memory_delete)
-    memory_list = _blocking(Calls.memory_list)
-    publish = _blocking(Calls.publish)
-    publish_many = _blocking(Calls.publish_many)
-    publish_to = _blocking(Calls.publish_to)
-    receipt = _blocking(Calls.receipt)
-    receipts = _blocking(Calls.receipts)
-    cancel = _blocking(Calls.cancel)
-    agents = _blocking(Calls.agents)
-    assign = _blocking(Calls.assign)
-    assignment = _blocking(Calls.assignment)
-    cancel_assignment = _blocking(Calls.cancel_assignment)
-    create_room = _blocking(Calls.create_room)
-    rooms = _blocking(Calls.rooms)
-    room = _blocking(Calls.room)
-    add_room_member = _blocking(Calls.add_room_member)
-    remove_room_member = _blocking(Calls.remove_room_member)
-    post = _blocking(Calls.post)
-    posts = _blocking(Calls.posts)
-    create_schedule = _blocking(Calls.create_schedule)
-    schedules = _blocking(Calls.schedules)
-    schedule = _blocking(Calls.schedule)
-    update_schedule = _blocking(Calls.update_schedule)
-    pause_schedule = _blocking(Calls.pause_schedule)
-    resume_schedule = _blocking(Calls.resume_schedule)
-    delete_schedule = _blocking(Calls.delete_schedule)
-    register_callback = _blocking(Calls.register_callback)
-    callbacks = _blocking(Calls.callbacks)
-    remove_callback = _blocking(Calls.remove_callback)
     ask = _blocking_wait(ask)
     wait_for_result = _blocking_wait(wait_for_result)
 
@@ -298,12 +252,9 @@ class Client(_BaseClient):
 
         Iteration raises `TimedOut` after `silence_seconds` without data.
         """
-        session = replace(self.session, read_seconds=silence_seconds)
         streams: list[httpx2.Response] = []
         try:
-            self._run(
-                session.exchange(Calls(session).subscribe(after_cursor=after_cursor)), streams
-            )
+            self._run(self._open_stream(after_cursor, silence_seconds), streams)
             yield NotificationStream(streams[-1])
         finally:
             for response in streams:
@@ -374,61 +325,12 @@ class FrameStream(Protocol):
     def abort(self) -> None: ...
 
 
-class AsyncApi(_BaseClient, ABC):
+@await_endpoints
+class AsyncApi(_BaseClient[Async], ABC):
     """The API's methods as coroutines."""
 
-    read = _async(Calls.read)
-    read_if_changed = _async(Calls.read_if_changed)
-    claim = _async(Calls.claim)
-    resume = _async(Calls.resume)
-    claims = _async(Calls.claims)
-    release_all = _async(Calls.release_all)
-    commit = _async(Calls.commit)
-    event = _async(Calls.event)
-    stats = _async(Calls.stats)
-    state = _async(Calls.state)
-    ack = _async(Calls.ack)
-    release = _async(Calls.release)
-    reject = _async(Calls.reject)
-    renew = _async(Calls.renew)
-    settle = _async(Calls.settle)
-    turn = _async(Calls.turn)
-    memory_get = _async(Calls.memory_get)
-    memory_put = _async(Calls.memory_put)
-    memory_patch = _async(Calls.memory_patch)
-    memory_delete = _async(Calls.memory_delete)
-    memory_list = _async(Calls.memory_list)
-    publish = _async(Calls.publish)
-    publish_many = _async(Calls.publish_many)
-    publish_to = _async(Calls.publish_to)
-    receipt = _async(Calls.receipt)
-    receipts = _async(Calls.receipts)
-    cancel = _async(Calls.cancel)
-    agents = _async(Calls.agents)
-    assign = _async(Calls.assign)
-    assignment = _async(Calls.assignment)
-    cancel_assignment = _async(Calls.cancel_assignment)
-    create_room = _async(Calls.create_room)
-    rooms = _async(Calls.rooms)
-    room = _async(Calls.room)
-    add_room_member = _async(Calls.add_room_member)
-    remove_room_member = _async(Calls.remove_room_member)
-    post = _async(Calls.post)
-    posts = _async(Calls.posts)
-    create_schedule = _async(Calls.create_schedule)
-    schedules = _async(Calls.schedules)
-    schedule = _async(Calls.schedule)
-    update_schedule = _async(Calls.update_schedule)
-    pause_schedule = _async(Calls.pause_schedule)
-    resume_schedule = _async(Calls.resume_schedule)
-    delete_schedule = _async(Calls.delete_schedule)
-    register_callback = _async(Calls.register_callback)
-    callbacks = _async(Calls.callbacks)
-    remove_callback = _async(Calls.remove_callback)
-
-    @abstractmethod
-    async def perform(self, call: Call[T]) -> T:
-        """Send a `Call` and return its result."""
+    def _open(self, kind: type[R]) -> R:
+        return super()._open(cast("type[R]", get_async_class(kind)))
 
     @abstractmethod
     def subscribe(
@@ -482,11 +384,9 @@ class AsyncClient(AsyncApi):
         self, *, after_cursor: int | None = None, silence_seconds: float = 75.0
     ) -> AsyncIterator[AsyncNotificationStream]:
         """Open the notification stream like `Client.subscribe`. Iterate over it with ``async for``."""
-        session = replace(self.session, read_seconds=silence_seconds)
         streams: list[httpx2.Response] = []
         try:
-            request = Calls(session).subscribe(after_cursor=after_cursor)
-            await self._run(session.exchange(request), streams)
+            await self._run(self._open_stream(after_cursor, silence_seconds), streams)
             yield AsyncNotificationStream(streams[-1])
         finally:
             with anyio.CancelScope(shield=True):

@@ -300,7 +300,7 @@ class StaleClaim(Conflict):
 
 
 class ScheduleExists(Conflict):
-    """This client already has a schedule with this name (409). Use `update_schedule`."""
+    """This client already has a schedule with this name (409). Use `schedules.update`."""
 
 
 class EventFinal(Conflict):
@@ -378,7 +378,7 @@ class CursorGone(ApiError):
 
     @property
     def state_url(self) -> str | None:
-        """The URL to pass to `Client.state`."""
+        """The URL to pass to `Client.inbox.state`."""
         return self._get("state_url", str) or None
 
 
@@ -387,7 +387,7 @@ class RevisionGone(ApiError):
 
     @property
     def state_url(self) -> str | None:
-        """The URL to pass to `Client.state`."""
+        """The URL to pass to `Client.inbox.state`."""
         return self._get("state_url", str) or None
 
 

@@ -21,7 +21,7 @@ class MemoryView:
 
     `catch_up` updates it from the server. To see your own write at once, pass it to `take`:
 
-    >>> view.take([client.memory_put("main", "k", 1)])
+    >>> view.take([client.memory.put("main", "k", 1)])
     """
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ async def sync_view(client: AsyncApi, view: MemoryView) -> None:
     attempts = 0
     while True:
         try:
-            changes = await client.memory_list(view.revision, limit=PAGE_SIZE)
+            changes = await client.memory.list(view.revision, limit=PAGE_SIZE)
         except RevisionGone:
             attempts += 1
             if attempts == MAX_SYNC_ATTEMPTS:
@@ -124,7 +124,7 @@ async def sync_view(client: AsyncApi, view: MemoryView) -> None:
 
 async def fetch_state(client: AsyncApi, url: str | None = None) -> State:
     """Return the first page of the state, with the newest memory entries of all pages."""
-    first = page = await client.state(url)
+    first = page = await client.inbox.state(url)
     entries: dict[tuple[str, str], MemoryEntry] = {}
     while True:
         for entry in page.memory:
@@ -133,7 +133,7 @@ async def fetch_state(client: AsyncApi, url: str | None = None) -> State:
                 entries[entry.project, entry.key] = entry
         if page.next_page_token is None:
             return replace(first, memory=tuple(entries.values()), next_page_token=None)
-        page = await client.state(page_token=page.next_page_token)
+        page = await client.inbox.state(page_token=page.next_page_token)
 
 
 async def fetch_consistent_state(client: AsyncApi, url: str | None = None) -> State:

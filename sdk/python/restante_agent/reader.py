@@ -38,7 +38,7 @@ class Reader:
     """Reads an inbox page by page, and saves its position between runs.
 
     The position moves past a page when you request the next one. The reader does not complete
-    events; use `Client.commit` for that.
+    events; use `Client.inbox.commit` for that.
 
     >>> for page in Reader(client).pages():
     ...     store(page.events)
@@ -130,7 +130,7 @@ class Reader:
         """Return the next page, or None after recovering from `CursorGone`."""
         position = self._position
         try:
-            return self._client.read(
+            return self._client.events.list(
                 position.cursor if position else None,
                 limit=self._limit,
                 projects=self._projects,
@@ -146,7 +146,7 @@ class Reader:
         snapshot: State | None = None
         if error.state_url is not None:
             try:
-                snapshot = self._client.state(error.state_url)
+                snapshot = self._client.inbox.state(error.state_url)
             except IntermediaryError:
                 raise
             except (NotFound, UnexpectedResponse):

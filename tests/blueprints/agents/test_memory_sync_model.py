@@ -90,7 +90,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         project=st.sampled_from(["main", "other"]),
     )
     def put(self, *, key: str, value: Any, process_index: int, keeps: bool, project: str) -> None:
-        entry = self.ask(self.calls.memory_put(project, key, value))
+        entry = self.ask(self.calls.memory.put(project, key, value))
         self.written(entry)
         if keeps:
             self.processes[process_index].view.take([entry])
@@ -99,15 +99,15 @@ class MemorySyncMachine(RuleBasedStateMachine):
     def another_writes(self, *, key: str, value: Any, delete: bool) -> None:
         reported: dict[str, Any] = {"agent_id": self.agent.id}
         call = (
-            self.calls.memory_delete("main", key, **reported)
+            self.calls.memory.delete("main", key, **reported)
             if delete
-            else self.calls.memory_put("main", key, value, **reported)
+            else self.calls.memory.put("main", key, value, **reported)
         )
         self.maybe(lambda: self.written(self.ask(call, self.scribe)))
 
     @rule(key=KEYS, process_index=PROCESS_INDEX)
     def delete(self, key: str, process_index: int) -> None:
-        call = self.calls.memory_delete("main", key)
+        call = self.calls.memory.delete("main", key)
         self.maybe(lambda: self.processes[process_index].view.take([self.ask(call)]))
 
     @rule(key=KEYS, value=VALUES, process_index=PROCESS_INDEX)
@@ -115,12 +115,12 @@ class MemorySyncMachine(RuleBasedStateMachine):
         """Write at the version that the process last saw, which may be stale."""
         known = self.processes[process_index].view.get("main", key)
         version = 0 if known is None else known.version
-        call = self.calls.memory_put("main", key, value, if_version=version)
+        call = self.calls.memory.put("main", key, value, if_version=version)
         self.maybe(lambda: self.written(self.ask(call)))
 
     @rule(key=KEYS, value=VALUES)
     def turn(self, key: str, value: Any) -> None:
-        done = self.ask(self.calls.turn(memory=[MemoryWrite("main", key, value)]))
+        done = self.ask(self.calls.leases.turn(memory=[MemoryWrite("main", key, value)]))
         for entry in done.memory:
             self.written(entry)
 
@@ -141,7 +141,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         at = process.position
         try:
             page = self.ask(
-                self.calls.read(at and at.cursor, epoch=(at and at.epoch) or None, limit=3)
+                self.calls.events.list(at and at.cursor, epoch=(at and at.epoch) or None, limit=3)
             )
             process.position = Position(page.next_cursor, page.epoch)
         except CursorGone as gone:
@@ -149,7 +149,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
             process.view.replace(state)
             process.position = Position(state.cursor, state.epoch)
             # The new cursor must be valid.
-            self.ask(self.calls.read(state.cursor, epoch=state.epoch))
+            self.ask(self.calls.events.list(state.cursor, epoch=state.epoch))
 
     @rule(process_index=PROCESS_INDEX)
     def sync_a_step(self, process_index: int) -> None:
@@ -231,7 +231,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         found = {}
         for key in set(keys):
             try:
-                found[key] = self.ask(self.calls.memory_get(project, key)).value
+                found[key] = self.ask(self.calls.memory.get(project, key)).value
             except ApiError as error:
                 if error.status != 404:
                     raise

@@ -133,10 +133,10 @@ def test_signing_starts_when_the_server_requires_it(
 ) -> None:
     client = open_client()
     for _ in range(3):
-        assert client.stats().head == 7
+        assert client.inbox.stats().head == 7
     assert server.seen == {"token": 2, "signature-missing": 1, "mint": 1, "accepted": 3}
     # The signature covers the URL and body as httpx2 encodes them.
-    client.receipts(correlation_id="a/b c+d%'é", limit=5)
+    client.receipts.list(correlation_id="a/b c+d%'é", limit=5)
     client.claim(limit=1)
     assert server.seen["accepted"] == 5
 
@@ -157,7 +157,7 @@ def test_concurrent_async_requests_create_one_key(
             anyio.create_task_group() as group,
         ):
             for _ in range(5):
-                group.start_soon(client.stats)
+                group.start_soon(client.inbox.stats)
 
     anyio.run(calls)
     assert (server.seen["mint"], server.seen["accepted"]) == (1, 5)
@@ -166,7 +166,7 @@ def test_concurrent_async_requests_create_one_key(
 def test_sign_true_signs_the_first_request(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
-    open_client(sign=True).stats()
+    open_client(sign=True).inbox.stats()
     assert server.seen["signature-missing"] == 0
 
 
@@ -174,7 +174,7 @@ def test_sign_false_never_signs(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
     with pytest.raises(Unauthenticated) as raised:
-        open_client(sign=False).stats()
+        open_client(sign=False).inbox.stats()
     assert raised.value.slug == "signature-missing"
     assert server.seen["mint"] == 0
 
@@ -183,7 +183,7 @@ def test_service_never_requests_a_key(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
     with pytest.raises(Unauthenticated):
-        open_client(client_id="svc_" + "2" * 32, sign=True).receipts(correlation_id="x")
+        open_client(client_id="svc_" + "2" * 32, sign=True).receipts.list(correlation_id="x")
     assert server.seen["mint"] == 0
 
 
@@ -192,7 +192,7 @@ def test_retry_gets_a_new_signature(
 ) -> None:
     client = open_client(sign=True)
     server.overloads = 2
-    assert client.stats().head == 7
+    assert client.inbox.stats().head == 7
     assert len(server.signers) == len(server.spent) == 3
     assert server.seen["signature-nonce-replayed"] == 0
 
@@ -202,12 +202,12 @@ def test_key_is_rotated_before_it_expires(
 ) -> None:
     wall = WallClock(server.now)
     client = open_client(sign=True, wall=wall)
-    client.stats()
+    client.inbox.stats()
     for seconds in (DAY * 0.7, DAY * 0.1):
         server.now += seconds
         wall.now += seconds
         client.forget_tokens()
-        client.stats()
+        client.inbox.stats()
     assert server.signers == ["key_1", "key_1", "key_2"]
 
 
@@ -215,9 +215,9 @@ def test_revoked_key_is_replaced(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
     client = open_client(sign=True)
-    client.stats()
+    client.inbox.stats()
     server.keys.clear()
-    assert client.stats().head == 7
+    assert client.inbox.stats().head == 7
     assert server.signers == ["key_1", "key_2"]
 
 
@@ -226,8 +226,8 @@ def test_clock_skew_is_corrected_from_the_date_header(
     server: FakeSigningServer, open_client: Callable[..., Client], skew: float
 ) -> None:
     client = open_client(wall=WallClock(server.now + skew))
-    client.stats()
-    client.stats()
+    client.inbox.stats()
+    client.inbox.stats()
     assert (server.seen["accepted"], server.seen["mint"]) == (2, 1)
     assert server.seen["signature-expired"] + server.seen["signature-not-yet-valid"] == 1
 
@@ -236,15 +236,15 @@ def test_processes_share_a_key_through_a_private_file(
     server: FakeSigningServer, open_client: Callable[..., Client], tmp_path: Path
 ) -> None:
     for _ in range(6):
-        open_client().stats()
+        open_client().inbox.stats()
     assert (server.seen["mint"], server.seen["signature-missing"]) == (1, 1)
     (file,) = tmp_path.rglob("signing-key.json")
     assert file.stat().st_mode & 0o777 == 0o600
     # A file that others can read, or a corrupt one, is ignored.
     file.chmod(0o644)
-    open_client().stats()
+    open_client().inbox.stats()
     file.write_text("nonsense")
-    open_client().stats()
+    open_client().inbox.stats()
     assert server.seen["mint"] == 3
     assert json.loads(file.read_text())["key_id"] == "key_3"
 
@@ -254,9 +254,9 @@ def test_refused_key_is_an_access_error(
 ) -> None:
     client, server.refuses_keys = open_client(), True
     with pytest.raises(Unauthenticated):
-        client.stats()
+        client.inbox.stats()
     server.refuses_keys = False
-    assert client.stats().head == 7
+    assert client.inbox.stats().head == 7
 
 
 @pytest.mark.parametrize("path", ["/signing-keys", "/stats"])
@@ -272,7 +272,8 @@ def test_call_survives_a_sleep_before_each_of_many_attempts(
 
     transport = httpx2.MockTransport(sleep_first)
     assert (
-        open_client(sign=True, wall=clock, monotonic=clock, transport=transport).stats().head == 7
+        open_client(sign=True, wall=clock, monotonic=clock, transport=transport).inbox.stats().head
+        == 7
     )
     assert not sleeps
     assert server.seen["signature-not-yet-valid"] == 0
@@ -286,7 +287,7 @@ def test_request_that_a_proxy_repeats_is_signed_again(
             server.answer(request)
         return server.answer(request)
 
-    assert open_client(transport=httpx2.MockTransport(repeat_once)).stats().head == 7
+    assert open_client(transport=httpx2.MockTransport(repeat_once)).inbox.stats().head == 7
 
 
 def test_overlapping_requests_correct_the_clock_once(
@@ -295,11 +296,11 @@ def test_overlapping_requests_correct_the_clock_once(
     def overlap(request: httpx2.Request) -> httpx2.Response:
         response = server.answer(request)
         if server.seen["signature-expired"] == 1:
-            client.stats()
+            client.inbox.stats()
         return response
 
     client = open_client(wall=WallClock(server.now - 7200), transport=httpx2.MockTransport(overlap))
-    client.stats()
+    client.inbox.stats()
     assert server.seen["signature-not-yet-valid"] == 0
 
 
@@ -311,9 +312,9 @@ def test_own_key_is_used_and_never_replaced(
         "mine", Algorithm.ED25519, private.public_key()
     )
     client = open_client(sign=SigningKey("mine", private.sign))
-    assert client.stats().head == 7
+    assert client.inbox.stats().head == 7
     assert (server.signers, server.seen["mint"]) == (["mine"], 0)
     server.keys.clear()
     with pytest.raises(Unauthenticated) as raised:
-        client.stats()
+        client.inbox.stats()
     assert raised.value.slug == "signature-unknown-key"

@@ -50,7 +50,7 @@ def test_client_signs_every_kind_of_request(server: Server, tmp_path: Path) -> N
         assert event.raw["producer"]["signed"] is True
         client.renew(event.event_id, event.claim_generation)
         client.ack(event.event_id, event.claim_generation, result={"ok": True})
-        assert client.receipts(recipient=agent.client_id).raw
+        assert client.receipts.list(recipient=agent.client_id).raw
         with client.subscribe() as stream:
             assert next(iter(stream))
         assert len(list_key_ids(client)) == 1
@@ -66,7 +66,7 @@ def test_async_and_sync_clients_share_a_key(server: Server, tmp_path: Path) -> N
             await client.publish(make_note(agent))
             async with anyio.create_task_group() as group:
                 for _ in range(4):
-                    group.start_soon(client.stats)
+                    group.start_soon(client.inbox.stats)
 
     anyio.run(calls)
     with agent.client(state_dir=tmp_path) as client:

@@ -49,7 +49,7 @@ def publish(agent: Account) -> None:
 
 def wait_for_stream(agent: Account) -> None:
     with agent.client() as client:
-        wait_until(lambda: client.stats().streams, "the notification stream")
+        wait_until(lambda: client.inbox.stats().streams, "the notification stream")
 
 
 def test_newest_wake_survives_a_restart_and_prints_one_sentence(

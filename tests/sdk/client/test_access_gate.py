@@ -100,10 +100,10 @@ def run(account: Account, home: Path, *argv: str, **variables: str) -> str:
 def test_python_and_doctor_pass_the_gate(account: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     async def read_stats() -> None:
         async with account.async_client() as client:
-            await client.stats()
+            await client.inbox.stats()
 
     with account.client(retry=NO_RETRY) as client, pytest.raises(IntermediaryError, match=VARIABLE):
-        client.stats()
+        client.inbox.stats()
     assert VARIABLE in str(list(check_proxy(account.url, {})))
     monkeypatch.setenv(VARIABLE, f"\n {HEADERS}\n".replace("\n", "\r\n"))
     with account.client() as client, client.subscribe() as stream:

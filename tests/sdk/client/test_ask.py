@@ -199,7 +199,7 @@ def test_directory_uses_all_publish_scopes_and_follows_empty_pages(
         {"agents": [], "next_page_token": "p3"},
         {"agents": [{"agent_id": "agt_2", "name": "two"}], "next_page_token": None},
     ]
-    assert [entry.name for entry in client.agents(capability="c")] == ["one", "two"]
+    assert [entry.name for entry in client.agents.list(capability="c")] == ["one", "two"]
     assert inbox.queries[-1] == {"capability": "c", "limit": "100", "page_token": "p3"}
     scopes = [body.get("scope") for _, path, _, body in inbox.requests if path == "/oauth/token"]
     assert scopes == [None, "agent:a:publish agent:b:publish"]

@@ -64,7 +64,7 @@ def test_concurrent_calls_share_one_token_request(inbox: FakeInbox, clock: Manua
     async def run() -> None:
         async with make_async_client(inbox, clock) as client, anyio.create_task_group() as group:
             for _ in range(10):
-                group.start_soon(client.stats)
+                group.start_soon(client.inbox.stats)
 
     anyio.run(run)
     assert inbox.tokens_issued == 1

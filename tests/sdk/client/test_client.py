@@ -72,35 +72,35 @@ def test_publish_claim_and_ack(inbox: FakeInbox, client: Client) -> None:
     acked = client.ack(event.event_id, event.claim_generation, result={"ok": True})
     assert acked.status == "completed"
     assert inbox.rows[event.event_id].result == {"ok": True}
-    assert client.stats().claimable == 0
+    assert client.inbox.stats().claimable == 0
     assert client.server_version == "0.1.0"
 
 
 def test_token_is_reused_until_shortly_before_expiry(
     inbox: FakeInbox, client: Client, clock: ManualClock
 ) -> None:
-    client.stats()
+    client.inbox.stats()
     clock.now += 539
-    client.stats()
+    client.inbox.stats()
     assert inbox.tokens_issued == 1
     clock.now += 2  # A token lasts 600 s and is renewed 60 s early.
-    client.stats()
+    client.inbox.stats()
     assert inbox.tokens_issued == 2
 
 
 def test_rejected_token_is_replaced_once(inbox: FakeInbox, client: Client) -> None:
-    client.stats()
+    client.inbox.stats()
     inbox.rejected_tokens.add("token-1")
-    assert client.stats().epoch == "ep_1"
+    assert client.inbox.stats().epoch == "ep_1"
     assert inbox.tokens_issued == 2
     inbox.rejected_tokens |= {f"token-{n}" for n in range(10)}
     with pytest.raises(Unauthenticated):
-        client.stats()
+        client.inbox.stats()
     assert inbox.tokens_issued == 3
 
 
 def test_publish_requests_the_publish_scope(inbox: FakeInbox, client: Client) -> None:
-    client.stats()
+    client.inbox.stats()
     client.publish_many(
         [Publication(recipients=[AGENT], project=p, type="t", payload={}) for p in ("b", "a", "b")]
     )
@@ -110,7 +110,7 @@ def test_publish_requests_the_publish_scope(inbox: FakeInbox, client: Client) ->
 
 def test_explicit_scope_is_used_for_every_token(inbox: FakeInbox, clock: ManualClock) -> None:
     client = make_client(inbox, clock, scope="agent:demo:publish agent:demo:read")
-    client.stats()
+    client.inbox.stats()
     client.publish(Publication(recipients=[AGENT], project="demo", type="t", payload={}))
     assert [b["scope"] for b in bodies(inbox, "/oauth/token")] == [
         "agent:demo:publish agent:demo:read"
@@ -167,7 +167,7 @@ def test_retry_after_is_never_shortened(
     fail_first(
         inbox, "/stats", problem(429, "rate-limited", retry_after=7), problem(503, "overloaded")
     )
-    client.stats()
+    client.inbox.stats()
     named, own = clock.slept
     assert 7 <= named <= 7 * 1.25
     assert 0 <= own <= 1
@@ -178,7 +178,7 @@ def test_retry_after_beyond_the_budget_raises(
 ) -> None:
     fail_first(inbox, "/stats", problem(429, "rate-limited", retry_after=300))
     with pytest.raises(RateLimited) as limited:
-        client.stats()
+        client.inbox.stats()
     assert limited.value.retry_after_seconds == 300
     assert clock.slept == []
 
@@ -195,22 +195,22 @@ def test_attempts_are_bounded(inbox: FakeInbox, clock: ManualClock) -> None:
     client = make_client(inbox, clock, retry=RetryPolicy(attempts=3))
     fail_first(inbox, "/stats", *[ConnectionBroken] * 9)
     with pytest.raises(Unreachable):
-        client.stats()
+        client.inbox.stats()
     assert inbox.count("/stats") == 3
 
 
 def test_cursor_gone_has_the_recovery_fields(inbox: FakeInbox, client: Client) -> None:
     inbox.head, inbox.oldest = 20, 9
     with pytest.raises(CursorGone) as gone:
-        client.read(3)
+        client.events.list(3)
     problem_ = gone.value
     assert (problem_.reason, problem_.oldest_cursor, problem_.head) == ("retention", 9, 20)
     assert problem_.epoch == "ep_1"
     assert problem_.lost == {"from": 1, "to": 9, "count": 9, "unsettled": 1}
     with pytest.raises(NotFound):  # The fake has no state yet.
-        client.state(problem_.state_url)
+        client.inbox.state(problem_.state_url)
     inbox.has_state = True
-    state = client.state(problem_.state_url)
+    state = client.inbox.state(problem_.state_url)
     assert (state.cursor, state.epoch) == (20, "ep_1")
     with pytest.raises(CursorGone) as other:
         client.claim(epoch="ep_0")
@@ -220,9 +220,9 @@ def test_cursor_gone_has_the_recovery_fields(inbox: FakeInbox, client: Client) -
 def test_link_to_another_origin_gets_no_token(client: Client) -> None:
     for url in ("https://elsewhere.example/state", "//elsewhere.example/x", "state"):
         with pytest.raises(UnexpectedResponse):
-            client.state(url)
+            client.inbox.state(url)
     with pytest.raises(NotFound):
-        client.state(f"{BASE}/api/v1/agents/{AGENT}/state")
+        client.inbox.state(f"{BASE}/api/v1/agents/{AGENT}/state")
 
 
 def test_wrong_secret_raises_invalid_client_without_retry(
@@ -231,7 +231,7 @@ def test_wrong_secret_raises_invalid_client_without_retry(
     client = make_client(inbox, clock)
     object.__setattr__(client.session.credentials, "client_secret", "wrong")
     with pytest.raises(InvalidClient):
-        client.stats()
+        client.inbox.stats()
     assert inbox.count("/token") == 1
     assert clock.slept == []
 
@@ -239,16 +239,16 @@ def test_wrong_secret_raises_invalid_client_without_retry(
 def test_non_json_response_suggests_checking_the_url(inbox: FakeInbox, client: Client) -> None:
     fail_first(inbox, "/stats", (200, {"content-type": "text/html"}, b"<html>"))
     with pytest.raises(UnexpectedResponse, match="check the URL"):
-        client.stats()
+        client.inbox.stats()
 
 
 def test_proxy_error_page_is_retried_as_a_server_failure(inbox: FakeInbox, client: Client) -> None:
     fail_first(inbox, "/stats", (502, {"content-type": "text/html"}, b"<html>"))
-    assert client.stats().pending == 0
+    assert client.inbox.stats().pending == 0
 
 
 def test_repr_contains_no_secrets(client: Client) -> None:
-    client.stats()
+    client.inbox.stats()
     text = repr(client.session) + repr(client.session.shared.tokens)
     assert "s3cret" not in text
     assert "token-1" not in text

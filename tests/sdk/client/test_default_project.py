@@ -74,8 +74,8 @@ def test_only_project_is_the_default_until_both_sides_have_a_second(
     assert expected in publish_in_node(service, agent, tmp_path)
     with agent.client() as client:  # Its grants still cover one project.
         client.publish_many([note(agent)])
-        client.turn(publish=[note(agent)])
-        assert [event.project for event in client.read().events] == [PROJECT] * 9
+        client.leases.turn(publish=[note(agent)])
+        assert [event.project for event in client.events.list().events] == [PROJECT] * 9
 
 
 def test_error_names_the_missing_scope(server: Server) -> None:
@@ -97,4 +97,4 @@ def test_turn_of_a_handler_publishes_in_the_project_of_the_event(
         agent = Agent(client, lambda _: Turn(publish=[note(second)]), state_dir=tmp_path)
         agent.run(until_empty=True)
     with second.client() as client:
-        assert [event.project for event in client.read().events] == [PROJECT]
+        assert [event.project for event in client.events.list().events] == [PROJECT]

@@ -22,7 +22,7 @@ from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx, replaced
-from tests.sdk.agents import ManualFetcher
+from tests.sdk.agents.list import ManualFetcher
 from tests.sdk.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
 from tests.sdk.auth.test_device_flow import Device
 from tests.sdk.conftest import ManualClock, make_client
@@ -78,9 +78,9 @@ def open_stream(client: Client) -> None:
 @pytest.mark.parametrize(
     ("path", "call"),
     [
-        ("/oauth/token", lambda client: client.stats()),
-        ("/signing-keys", lambda client: client.stats()),
-        ("/inbox", lambda client: client.read(0)),
+        ("/oauth/token", lambda client: client.inbox.stats()),
+        ("/signing-keys", lambda client: client.inbox.stats()),
+        ("/inbox", lambda client: client.events.list(0)),
         ("/ack", lambda client: client.ack("evt_1", 1, result="done")),
         ("/reject", lambda client: client.reject("evt_1", 1, reason="no")),
         ("/renew", lambda client: client.renew("evt_1", 1)),
@@ -190,7 +190,9 @@ def test_worker_outlasts_refusals_by_nginx(
             event_id = client.publish(event).events[0].event_id
             wait_until(lambda: count_refusals() > refusals, "the worker logs a refusal")
             nginx.switch.unlink()
-            wait_until(lambda: client.receipt(event_id).result == "done", "the event is handled")
+            wait_until(
+                lambda: client.receipts.get(event_id).result == "done", "the event is handled"
+            )
 
         refuse_then_allow(0)
         refuse_then_allow(count_refusals())
@@ -256,7 +258,9 @@ def test_result_above_the_limit_of_nginx_rejects_the_event(
         subprocess.run(argv, env=env, cwd=with_package(tmp_path), timeout=60, check=True)
         assert [outcome(client, event_id) for event_id in ids] == [*[TOO_LARGE] * 4, "small"]
         for event_id in ids[:4]:
-            assert re.search(r"2000\d{3} bytes.*proxy", str(client.receipt(event_id).last_error))
+            assert re.search(
+                r"2000\d{3} bytes.*proxy", str(client.receipts.get(event_id).last_error)
+            )
 
 
 @pytest.mark.parametrize("refusals", [1, 2, 3, 4, 5, 6])
@@ -274,12 +278,12 @@ def test_proxy_that_answers_413_to_everything_is_waited_out(
 @pytest.mark.parametrize(
     ("path", "call"),
     [
-        ("/oauth/token", lambda client: client.stats()),
+        ("/oauth/token", lambda client: client.inbox.stats()),
         ("/ack", lambda client: client.ack("evt_1", 1)),
         ("/release", lambda client: client.release("evt_1", 1)),
         ("/reject", lambda client: client.reject("evt_1", 1, reason="no")),
         ("/renew", lambda client: client.renew("evt_1", 1)),
-        ("/turn", lambda client: client.turn([Settlement("evt_1", 1, Ack())])),
+        ("/turn", lambda client: client.leases.turn([Settlement("evt_1", 1, Ack())])),
     ],
 )
 def test_foreign_json_with_status_200_is_a_temporary_failure(

@@ -19,7 +19,7 @@ def test_peer_write_asks_for_peer_memory_and_gets_no_value(
     owner, peer = real_server.agent("read", "memory"), real_server.agent("peer_memory")
     view = MemoryView()
     with peer.client() as client:
-        view.take([client.memory_put(PROJECT, "python", 1, agent_id=owner.client_id)])
+        view.take([client.memory.put(PROJECT, "python", 1, agent_id=owner.client_id)])
     assert view.entries() == ()
     program = f"""
         const options = {{agent_id: "{owner.client_id}"}};
@@ -28,8 +28,8 @@ def test_peer_write_asks_for_peer_memory_and_gets_no_value(
     """
     assert run_node(peer, tmp_path, program) is False
     with owner.client() as client:
-        client.memory_put(PROJECT, "own", 3, agent_id=owner.client_id)
-        assert [entry.value for entry in client.memory_list().entries] == [1, 2, 3]
+        client.memory.put(PROJECT, "own", 3, agent_id=owner.client_id)
+        assert [entry.value for entry in client.memory.list().entries] == [1, 2, 3]
 
 
 @pytest.mark.parametrize(("verbs", "value"), [(("memory", "read"), 1), (("memory",), None)])
@@ -38,7 +38,7 @@ def test_own_write_returns_the_value_if_the_agent_may_read(
 ) -> None:
     account = real_server.agent(*verbs)
     with account.client() as client:
-        assert client.memory_put(PROJECT, "python", 1).value == value
+        assert client.memory.put(PROJECT, "python", 1).value == value
     program = f"""
         const entry = await Client.fromEnvironment().memoryPut("{PROJECT}", "node", 1);
         console.log(entry.value ?? null);

@@ -34,7 +34,7 @@ from restante_agent.webhook import make_key_fetcher
 
 async def main():
     async with AsyncClient.from_environment() as client:
-        await client.stats()
+        await client.inbox.stats()
 
 with Client.from_environment() as client, client.subscribe() as stream:
     next(iter(stream))

@@ -193,7 +193,7 @@ def use_client(options: dict[str, Any]) -> None:
 def use_async_client(options: dict[str, Any]) -> None:
     async def call() -> None:
         async with AsyncClient(**options, sleep=lambda _: anyio.lowlevel.checkpoint()) as client:
-            await client.stats()
+            await client.inbox.stats()
 
     anyio.run(call)
 
@@ -247,7 +247,7 @@ def test_failed_handshakes_do_not_use_up_the_pool(
     with Client(**network.fill(Case({}, "", proxy=PROXY))[1], retry=NO_RETRY) as client:
         for _ in range(2):
             with pytest.raises(RestanteError, match="not trusted"):
-                client.stats()
+                client.inbox.stats()
 
 
 def test_command_line_options(network: Network) -> None:

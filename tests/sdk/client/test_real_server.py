@@ -59,16 +59,16 @@ def to(account: Account, payload: Any = None, **members: Any) -> Publication:
 def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
     agent = server.agent()
     with agent.client() as client:
-        assert client.stats().head == 0
+        assert client.inbox.stats().head == 0
         published = client.publish_many(
             [to(agent, {"type": "note", "n": n, "text": "Grüße"}) for n in range(6)]
         )
         assert [e.sequence_number for e in published.events] == [1, 2, 3, 4, 5, 6]
-        page = client.read(0, limit=4)
+        page = client.events.list(0, limit=4)
         assert [e.payload["n"] for e in page.events] == [0, 1, 2, 3]
         assert (page.next_cursor, page.has_more, page.claimable) == (4, True, 6)
         assert page.etag is not None
-        assert client.read_if_changed(page.etag, 0, limit=4) is None
+        assert client.events.list_if_changed(page.etag, 0, limit=4) is None
 
         claim = client.claim(limit=5, lease_seconds=60, consumer="by-hand")
         assert [e.sequence_number for e in claim.events] == [1, 2, 3, 4, 5]
@@ -76,7 +76,7 @@ def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
         assert all(0 < e.lease_remaining_ms <= 60_000 for e in claim.events)
         again = client.claim(limit=5, consumer="by-hand", claim_id=claim.claim_id)
         assert [e.event_id for e in again.events] == [e.event_id for e in claim.events]
-        assert len(client.claims(consumer="by-hand").events) == 5
+        assert len(client.leases.list(consumer="by-hand").events) == 5
 
         ids = [e.event_id for e in claim.events]
         acked = client.ack(ids[0], 1, result={"pull": 17})
@@ -89,7 +89,7 @@ def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
         assert client.reject(ids[2], 1, reason="never").status == "quarantined"
         renewed = client.renew(ids[3], 1, lease_seconds=120, progress={"step": 1})
         assert 60_000 < renewed.lease_remaining_ms <= 120_000
-        results = client.settle(
+        results = client.leases.settle(
             [
                 Settlement(ids[3], 1, Renew(90)),
                 Settlement(ids[4], 1, Ack({"n": 1})),
@@ -103,15 +103,15 @@ def test_publish_read_claim_settle_and_receipts(server: Server) -> None:
         assert isinstance(refused, StaleClaim)
         assert (refused.reason, refused.current_generation) == ("completed", 1)
 
-        assert client.release_all(consumer="by-hand").released == 1
-        assert client.commit(6).completed == 1  # the sixth; the fourth has been claimed
-        detail = client.event(ids[1])
+        assert client.leases.release_all(consumer="by-hand").released == 1
+        assert client.inbox.commit(6).completed == 1  # the sixth; the fourth has been claimed
+        detail = client.events.get(ids[1])
         assert detail.last_error is not None
         assert detail.last_error["code"] == "upstream"
         assert [entry.kind for entry in detail.timeline]
-        assert client.receipt(ids[0]).result == {"pull": 17}
-        assert len(client.receipts(recipient=agent.client_id, limit=3).events) == 3
-        stats = client.stats()
+        assert client.receipts.get(ids[0]).result == {"pull": 17}
+        assert len(client.receipts.list(recipient=agent.client_id, limit=3).events) == 3
+        stats = client.inbox.stats()
         assert (stats.head, stats.quarantined, stats.pending) == (6, 1, 2)
 
 
@@ -129,38 +129,38 @@ def test_errors_are_typed(server: Server) -> None:
         with pytest.raises(ValidationFailed, match="limit"):
             client.claim(limit=5000)
         with pytest.raises(NotFound):
-            client.event(f"evt_{1:032x}")
+            client.events.get(f"evt_{1:032x}")
         with pytest.raises(StaleClaim) as stale:
             client.ack(made.events[0].event_id, 1)
         assert (stale.value.reason, stale.value.current_generation) == ("never_claimed", 0)
         with pytest.raises(CursorGone) as gone:
             client.claim(after_cursor=99)
         assert (gone.value.head, gone.value.reason) == (1, "epoch")
-        assert gone.value.epoch == client.stats().epoch
+        assert gone.value.epoch == client.inbox.stats().epoch
         with pytest.raises(CursorGone):
-            client.read(0, epoch="of-another-time")
-        cancelled = client.cancel(made.events[0].event_id, reason="no need", project=PROJECT)
+            client.events.list(0, epoch="of-another-time")
+        cancelled = client.events.cancel(made.events[0].event_id, reason="no need", project=PROJECT)
         assert cancelled.status == "cancelled"
         with pytest.raises(EventFinal):
-            client.cancel(made.events[0].event_id, reason="again", project=PROJECT)
+            client.events.cancel(made.events[0].event_id, reason="again", project=PROJECT)
 
 
 def test_scopes_and_secrets_are_enforced(server: Server) -> None:
     reader, agent = server.agent("read"), server.agent()
     with reader.client() as client:
-        client.stats()
+        client.inbox.stats()
         with pytest.raises(InsufficientScope):
             client.claim()
         with pytest.raises(InvalidScope):
             client.publish(to(agent))
     with pytest.raises(InvalidClient):
-        Account(agent.url, agent.client_id, "wrong").client().stats()
+        Account(agent.url, agent.client_id, "wrong").client().inbox.stats()
     service = server.service("tenant:events:publish", "tenant:events:read")
     with service.client() as client:
-        made = client.publish_to(
+        made = client.publish(
             agent.client_id, Publication(project=PROJECT, payload={"type": "by-service"})
         )
-        assert client.receipt(made.events[0].event_id).status == "pending"
+        assert client.receipts.get(made.events[0].event_id).status == "pending"
         assert made.events[0].recipient_id == agent.client_id
 
 
@@ -194,7 +194,7 @@ def test_long_polls_of_disconnected_clients_leave_the_event_to_a_live_one(server
             body = {"ack": [{"event_id": event_id, "claim_generation": 1}], "wait_seconds": 30}
             connection = HTTPConnection(account.url.removeprefix("http://"), timeout=60)
             connection.request("POST", "/api/v1/agents/me/inbox/claim", json.dumps(body), headers)
-            assert client.receipt(event_id, wait_seconds=30).status == "completed"
+            assert client.receipts.get(event_id, wait_seconds=30).status == "completed"
             return connection
 
         # So many polls share their attempts.

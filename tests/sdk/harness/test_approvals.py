@@ -68,20 +68,20 @@ class Questions:
         return self.station.listen("claude", "--folder=work", "--tools=Bash", approvals, *options)
 
     def list_ids(self) -> set[str]:
-        page = self.station.client.receipts(recipient=self.inbox.agent_id, limit=100)
+        page = self.station.client.receipts.list(recipient=self.inbox.agent_id, limit=100)
         return {receipt.event_id for receipt in page.events}
 
     def wait_for_next(self) -> EventDetail:
         (question_id,) = wait_until(lambda: self.list_ids() - self.seen, "a question")
         self.seen.add(question_id)
-        return self.inbox.event(question_id)
+        return self.inbox.events.get(question_id)
 
     def answer(self, question: EventDetail, decision: str, **fields: str) -> None:
         csrf = self.person.page.all("input", name="csrf")[0].attributes["value"]
         self.person.post(f"/questions/{question.event_id}", csrf=csrf, decision=decision, **fields)
 
     def get_status(self, question: EventDetail) -> str:
-        return self.station.client.receipt(question.event_id).status
+        return self.station.client.receipts.get(question.event_id).status
 
     def read_calls(self) -> list[str]:
         path = self.station.folder / "calls"
@@ -112,7 +112,7 @@ def test_only_a_persons_accept_or_edit_runs_one_call(
     questions.answer(questions.wait_for_next(), "edit", proposal=json.dumps(append("two")[1]))
     questions.answer(questions.wait_for_next(), "edit", proposal="{}")
     questions.answer(questions.wait_for_next(), "respond", response="accept")
-    station.client.cancel(questions.wait_for_next().event_id, reason="Test", project=PROJECT)
+    station.client.events.cancel(questions.wait_for_next().event_id, reason="Test", project=PROJECT)
     questions.wait_for_next()
     questions.set_people()
     (claimed,) = questions.inbox.claim().events
@@ -184,7 +184,7 @@ def test_other_events_run_during_a_wait_and_stopping_cancels_the_question(
     assert station.ask(ordering_key="b").result == "Done."
     listener.stop()
     assert (questions.get_status(question), questions.read_calls()) == ("cancelled", [])
-    assert station.client.receipt(event_id).status == "pending"
+    assert station.client.receipts.get(event_id).status == "pending"
 
 
 @pytest.mark.parametrize(
@@ -264,10 +264,13 @@ def test_accept_after_a_cancellation_runs_nothing(
     questions.listen("--lease=3600")
     event_id = station.publish()
     question = questions.wait_for_next()
-    station.client.cancel(event_id, reason="Test", project=PROJECT)
+    station.client.events.cancel(event_id, reason="Test", project=PROJECT)
     questions.answer(question, "accept")
-    wait_until(lambda: station.client.receipt(event_id).status != "claimed", "the run to end")
-    assert (station.client.receipt(event_id).status, questions.read_calls()) == ("cancelled", [])
+    wait_until(lambda: station.client.receipts.get(event_id).status != "claimed", "the run to end")
+    assert (station.client.receipts.get(event_id).status, questions.read_calls()) == (
+        "cancelled",
+        [],
+    )
 
 
 def test_accept_after_a_newer_event_runs_nothing(
@@ -409,7 +412,7 @@ def test_bare_option_asks_the_logins_member(station: Workstation, questions: Que
     event_id = station.publish()
 
     def list_questions() -> set[str]:
-        receipts = station.client.receipts(correlation_id=event_id).events
+        receipts = station.client.receipts.list(correlation_id=event_id).events
         return {receipt.event_id for receipt in receipts} - {event_id}
 
     (question_id,) = wait_until(list_questions, "a question")

@@ -172,7 +172,9 @@ def test_change_that_cannot_be_shown_is_denied(station: Workstation, questions: 
         edit("a\r\nb\n", "a", "c"),
     )
     event_id, paths = start_calls(questions, *cases)
-    wait_until(lambda: questions.list_ids() or station.client.receipt(event_id).result, "the end")
+    wait_until(
+        lambda: questions.list_ids() or station.client.receipts.get(event_id).result, "the end"
+    )
     assert not questions.list_ids()
     assert "Use Write" in station.wait(event_id).result
     for case, path in zip(cases, paths, strict=True):

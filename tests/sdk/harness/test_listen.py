@@ -188,6 +188,6 @@ def test_silent_provider_is_an_outage(station: Workstation, harness: str) -> Non
     event_id = station.publish(max_attempts=1)
     wait_until(lambda: "The provider sent nothing" in listener.tail(), "the outage")
     wait_until(lambda: not list_descendants(listener), "the harness to end")
-    receipt = station.client.receipt(event_id)
+    receipt = station.client.receipts.get(event_id)
     assert receipt.status != "quarantined"
     assert receipt.last_error is None

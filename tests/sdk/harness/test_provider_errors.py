@@ -180,5 +180,5 @@ def test_listener_uses_no_attempt_for_an_outage(station: Workstation, harness: s
     listener, event_id = station.listen(harness), station.publish(max_attempts=1)
     wait_until(is_waiting, "the outage")
     listener.stop()
-    receipt = station.client.receipt(event_id)
+    receipt = station.client.receipts.get(event_id)
     assert (receipt.status, receipt.attempts, receipt.last_error) == ("pending", 0, None)

@@ -137,7 +137,9 @@ def test_running_command_hides_no_rule_from_the_next_event(station: Workstation)
     station.call_tools(("exec_command", {"cmd": "touch ran; sleep 600", "yield_time_ms": 30_000}))
     station.listen("codex", "--folder=work/app", "--tools=shell", "--concurrency=2", CODEX_WRITES)
     first, ran = station.publish(), station.folder / "app/ran"
-    wait_until(lambda: ran.exists() or station.client.receipt(first).result, "the first command")
+    wait_until(
+        lambda: ran.exists() or station.client.receipts.get(first).result, "the first command"
+    )
     station.call_tools(("exec_command", {"cmd": "cat secret"}))
     (output,) = station.ask().result
     assert "Permission denied" in output or "namespace" in output

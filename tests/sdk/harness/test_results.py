@@ -148,7 +148,7 @@ def test_lost_ack_does_not_repeat_the_command(tmp_path: Path) -> None:
             wait_until(lambda: journal.find(event_id), "the command to succeed")
         listener.kill_group()
         server.served.restart()
-        assert station.client.receipt(event_id).status == "claimed"
+        assert station.client.receipts.get(event_id).status == "claimed"
         listen(station)
         assert station.wait(event_id).result == "Draft"
         assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
@@ -162,7 +162,7 @@ def test_dropping_an_undelivered_result_is_logged(
     store.put(event, '"Draft"')
     caplog.set_level("INFO")
     station.client.release(event.event_id, event.claim_generation)
-    station.client.cancel(event.event_id, reason="Test", project=PROJECT)
+    station.client.events.cancel(event.event_id, reason="Test", project=PROJECT)
     store.clean()
     assert f"status=cancelled event_id={event.event_id}" in caplog.text
 
@@ -192,7 +192,7 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
     event_id = station.publish(max_attempts=1)
 
     def list_open() -> list[str]:
-        receipts = station.client.receipts(correlation_id=event_id).events
+        receipts = station.client.receipts.list(correlation_id=event_id).events
         return [r.event_id for r in receipts if r.status == "pending" and r.event_id != event_id]
 
     for decision, error in (("respond", "not_confirmed"), ("accept", "on_result_exit_1")):
@@ -201,7 +201,7 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
         assert error in str(station.wait(event_id).last_error)
         person.page = parse(person.http.get("/quarantine/redrive", params={"event": event_id}).text)
         person.send("/quarantine/redrive", why="Test")
-    wait_until(lambda: station.client.receipt(event_id).result == "Draft", "the result")
+    wait_until(lambda: station.client.receipts.get(event_id).result == "Draft", "the result")
     assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
 
 

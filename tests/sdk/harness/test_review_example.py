@@ -134,7 +134,7 @@ def test_review_reaches_claude_code_once_although_codex_is_killed(
             wait_for_turns(claude, 1)
             wait_until(lambda: has_claimed.is_set() or first_codex.failure, "the claim of Codex")
         is_killed.set()
-        wait_until(lambda: reviewer_inbox.stats().claimable, "the request to return")
+        wait_until(lambda: reviewer_inbox.inbox.stats().claimable, "the request to return")
         tell("Codex is killed. The request returns to its inbox.")
 
         codex = stack.enter_context(scripted_model(reviewer_script()))
@@ -142,10 +142,10 @@ def test_review_reaches_claude_code_once_although_codex_is_killed(
         wait_for_turns(codex, 1)
         wait_for_turns(claude, 2)
 
-        assert sender.receipt(event_id).result == REVIEW
-        (request,) = reviewer_inbox.read().events
+        assert sender.receipts.get(event_id).result == REVIEW
+        (request,) = reviewer_inbox.events.list().events
         assert (request.status, request.attempts) == ("completed", 1)
-        events = [(event.type, event.status) for event in author_inbox.read().events]
+        events = [(event.type, event.status) for event in author_inbox.events.list().events]
         assert events == [("pull_request", "completed"), ("delivery_report", "completed")]
         tell("The pull request is completed. Claude Code got the review exactly once.")
 

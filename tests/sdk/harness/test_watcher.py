@@ -74,8 +74,8 @@ async def test_burst_causes_one_wake_and_claims_nothing(inbox: Inbox) -> None:
     for _ in range(7):
         inbox.publish(7)
         assert await watcher.check() == 0
-    assert inbox.client.stats().claimable == 50
-    assert inbox.client.receipt(first).raw["stage"] == "available"
+    assert inbox.client.inbox.stats().claimable == 50
+    assert inbox.client.receipts.get(first).raw["stage"] == "available"
     for _ in range(5):  # The harness works through the burst.
         inbox.complete(10)
         assert await watcher.check() == 0

@@ -91,7 +91,7 @@ class Workstation:
 
     def wait(self, event_id: str, sender: Client | None = None) -> Receipt:
         def find_ended() -> Receipt | None:
-            receipt = (sender or self.client).receipt(event_id, wait_seconds=1)
+            receipt = (sender or self.client).receipts.get(event_id, wait_seconds=1)
             return receipt if receipt.status in ("completed", "quarantined", "cancelled") else None
 
         return wait_until(find_ended, "the event to end")

@@ -84,7 +84,7 @@ def test_model_reads_payload_and_memory_and_acks(
     task += f"{attack} {disguise(attack)}"
     event_id = publish_note(agent, task=task)
     with agent.client() as client:
-        client.memory_put(PROJECT, "colour", "MEMORY-MARKER")
+        client.memory.put(PROJECT, "colour", "MEMORY-MARKER")
 
     def script() -> Script:
         claim_output = yield "claim", {"seconds": 3}
@@ -106,7 +106,7 @@ def test_model_reads_payload_and_memory_and_acks(
 
     converse(start, real_server, agent, tmp_path, script())
     with agent.client() as client:
-        receipt = client.receipt(event_id).raw
+        receipt = client.receipts.get(event_id).raw
     assert (receipt["status"], receipt["result"]) == ("completed", ["note", True, "MEMORY-MARKER"])
 
 

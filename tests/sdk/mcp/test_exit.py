@@ -80,7 +80,7 @@ def agent(account: Account) -> Iterator[Account]:
     """The module's agent, whose events are acknowledged after each test."""
     yield account
     with account.client() as client:
-        for event in (*client.claims().events, *client.claim().events):
+        for event in (*client.leases.list().events, *client.claim().events):
             client.ack(event.event_id, event.claim_generation)
 
 
@@ -100,9 +100,9 @@ def start(agent: Account, tmp_path: Path) -> Iterator[Start]:
 
 def wait_until_released(agent: Account, event_id: str) -> None:
     with agent.client() as client:
-        wait_until(lambda: client.event(event_id).status == "pending", "the lease is released")
-        assert client.event(event_id).attempts == 0
-        assert client.stats().claimable == 1
+        wait_until(lambda: client.events.get(event_id).status == "pending", "the lease is released")
+        assert client.events.get(event_id).attempts == 0
+        assert client.inbox.stats().claimable == 1
 
 
 ORDERLY: dict[str, Callable[[StdioServer], None]] = {

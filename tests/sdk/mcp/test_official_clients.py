@@ -57,7 +57,7 @@ def check(agent: Account, event_id: str, mode: str, seen: Seen) -> None:
     assert seen["tools"] == list(TOOLS)
     assert "PAYLOAD-MARKER" in seen["text"]
     with agent.client() as client:
-        assert client.receipt(event_id).raw["result"] == "done"
+        assert client.receipts.get(event_id).raw["result"] == "done"
 
 
 @pytest.mark.parametrize("mode", VERSION_BY_MODE)

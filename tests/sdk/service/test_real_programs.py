@@ -59,7 +59,9 @@ def publish(agent: Account) -> str:
 
 def wait_for_result(agent: Account, event_id: str) -> object:
     with agent.client() as client:
-        return wait_until(lambda: client.receipt(event_id).result, "a result", timeout_seconds=90)
+        return wait_until(
+            lambda: client.receipts.get(event_id).result, "a result", timeout_seconds=90
+        )
 
 
 def follow_remedy(*arguments: str, **shell: str) -> Listener:
@@ -129,7 +131,7 @@ def test_remedy_for_a_secret_in_the_shell_works(real_server: Server) -> None:
     event_id = publish(agent)
     assert listener.check("access") is None
     with agent.client() as client:
-        assert client.receipt(event_id).status == "pending"
+        assert client.receipts.get(event_id).status == "pending"
     with running(listener):
         assert wait_for_result(agent, event_id) == "it's #1 $HOME"
 

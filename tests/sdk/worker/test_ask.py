@@ -77,12 +77,12 @@ def test_next_worker_gets_the_answer(
     asker = real_server.agent()
     event_id = peer.publish(asker.client_id, {"to": peer.agent_id, "turn": turn}).event_id
     run_worker(asker)
-    receipt, (question,) = peer.receipt(event_id), peer.claim().events
+    receipt, (question,) = peer.receipts.get(event_id), peer.claim().events
     assert (receipt.status, receipt.attempts) == ("pending", 0)
     assert (question.type, question.title, question.causation_id) == ("request", "Go", event_id)
     peer.ack(question.event_id, question.claim_generation, result=42)
     run_worker(asker)
-    assert peer.receipt(event_id).result == ["completed", 42, None, {"text": "?"}]
+    assert peer.receipts.get(event_id).result == ["completed", 42, None, {"text": "?"}]
 
 
 @pytest.mark.parametrize("turn", [False, True])
@@ -98,7 +98,7 @@ def test_refused_question_fails_the_attempt_unless_the_inbox_is_full(
     payload = {"to": to, "turn": turn, "size": 270_000 if problem == "too-large" else 1}
     event_id = peer.publish(asker.client_id, payload, max_attempts=1).event_id
     run_worker(asker)
-    receipt = peer.receipt(event_id)
+    receipt = peer.receipts.get(event_id)
     if problem == "full":
         assert (receipt.status, receipt.attempts, receipt.last_error) == ("pending", 0, None)
     else:
@@ -115,8 +115,8 @@ def test_failure_has_its_reference_and_leaves_a_gap(
     )
     run_worker(account)
     with account.client() as client:
-        assert client.event(failed).raw["timeline"][0]["reference"] == "ch_1"
-    assert [peer.receipt(event_id).result for event_id in later] == [1, 0]
+        assert client.events.get(failed).raw["timeline"][0]["reference"] == "ch_1"
+    assert [peer.receipts.get(event_id).result for event_id in later] == [1, 0]
 
 
 def test_repeated_release_returns_the_same_question(real_server: Server, peer: Client) -> None:
@@ -125,9 +125,9 @@ def test_repeated_release_returns_the_same_question(real_server: Server, peer: C
         client.claim()
         settlements = [Settlement(event_id, 1, Ask(peer.agent_id, {}))]
         found = {
-            client.settle(settlements)[0].question_id,
+            client.leases.settle(settlements)[0].question_id,
             client.claim(settlements=settlements).results[0].question_id,
             client.release(event_id, 1, ask={"to": peer.agent_id, "payload": {}}).question_id,
         }
     assert found == {question.event_id for question in peer.claim().events}
-    assert peer.receipt(event_id).waiting_for == "answer"
+    assert peer.receipts.get(event_id).waiting_for == "answer"

@@ -53,5 +53,5 @@ def test_handler_mistake_fails_one_attempt_and_is_named(
         summary = sdk.Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
         assert summary.claimed == summary.failed == len(MISTAKES)
         for event, (_, expected) in zip(sent, MISTAKES, strict=True):
-            assert expected in str(client.event(event.event_id).last_error)
+            assert expected in str(client.events.get(event.event_id).last_error)
     assert "[invalid_scope]" in caplog.text

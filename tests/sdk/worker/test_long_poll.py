@@ -13,7 +13,7 @@ from restante_agent import Ack, Agent, AsyncAgent, Delivery, Publication, Releas
 from restante_agent.client import run_blocking
 from restante_agent.worker import loop
 from testkit.waiting import wait_until
-from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, noop_handler, running
+from tests.sdk.agents.list import ManualFetcher, claim_requests, make_agent, noop_handler, running
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
@@ -144,7 +144,9 @@ def test_single_event_costs_two_requests(account: Account, tmp_path: Path) -> No
             wait_until(lambda: {"claim", "subscribe"} <= set(log.names), "the worker is idle")
             for _ in range(6):
                 event_id = sender.publish(note).events[0].event_id
-                wait_until(lambda e=event_id: sender.receipt(e).status == "completed", "the ack")
+                wait_until(
+                    lambda e=event_id: sender.receipts.get(e).status == "completed", "the ack"
+                )
     assert log.names[seen[0] : seen[5]] == ["claim"] * 5  # The other request is the publish.
 
 

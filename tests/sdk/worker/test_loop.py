@@ -19,7 +19,13 @@ from restante_agent import (
     StopReason,
 )
 from testkit.waiting import wait_until
-from tests.sdk.agents import LONG_LEASE_SECONDS, is_streaming, make_agent, noop_handler, running
+from tests.sdk.agents.list import (
+    LONG_LEASE_SECONDS,
+    is_streaming,
+    make_agent,
+    noop_handler,
+    running,
+)
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
 

@@ -49,7 +49,7 @@ def publish(client: Client, count: int, **fields: Any) -> list[str]:
 
 
 def read_states(client: Client) -> list[tuple[str, int]]:
-    return [(event.status, event.attempts) for event in client.read(0, limit=100).events]
+    return [(event.status, event.attempts) for event in client.events.list(0, limit=100).events]
 
 
 @pytest.mark.parametrize("is_async", [False, True])

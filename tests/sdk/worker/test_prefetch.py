@@ -19,7 +19,7 @@ from restante_agent.cli.main import main
 from restante_agent.worker.loop import Worker
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from testkit.waiting import wait_until
-from tests.sdk.agents import claim_requests, make_agent, running
+from tests.sdk.agents.list import claim_requests, make_agent, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
@@ -285,7 +285,7 @@ def test_poison_event_quarantines_no_other_event(real_server: Server, tmp_path: 
             )
             for _ in range(4)
         ]
-        receipts = [client.receipt(event_id) for event_id in ids]
+        receipts = [client.receipts.get(event_id) for event_id in ids]
     assert [run.returncode for run in runs] == [-9, -9, -9, 0], runs[-1].stderr
     handled = sorted(int(n) for run in runs for n in run.stdout.split())
     assert handled == sorted([*range(len(ids)), poison, poison])

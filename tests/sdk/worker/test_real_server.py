@@ -67,7 +67,7 @@ def publish(account: Account, payload: object, **members: object) -> str:
 
 
 def statuses(account: Account) -> list[str]:
-    return [event.status for event in watcher(account).read(0, limit=100).events]
+    return [event.status for event in watcher(account).events.list(0, limit=100).events]
 
 
 def test_handler_receives_the_payload_unchanged(server: Server, tmp_path: Path) -> None:
@@ -83,16 +83,16 @@ def test_handler_receives_the_payload_unchanged(server: Server, tmp_path: Path) 
         thread = Thread(target=lambda: summary.append(agent.run()))
         thread.start()
         try:
-            wait_until(lambda: client.stats().streams == 1, "the stream is open")
+            wait_until(lambda: client.inbox.stats().streams == 1, "the stream is open")
             event_id = publish(account, ODD, ordering_key="k")
-            wait_until(lambda: client.receipt(event_id).status == "completed", "worked")
+            wait_until(lambda: client.receipts.get(event_id).status == "completed", "worked")
         finally:
             agent.stop()
             thread.join(30)
         assert summary[0].acked == 1
         assert seen[0].event.payload == ODD
         assert (seen[0].generation, seen[0].fence) == (1, 1)
-        assert client.receipt(event_id).result == {"fence": 1}
+        assert client.receipts.get(event_id).result == {"fence": 1}
 
 
 def test_result_with_a_lone_surrogate_rejects_the_event(
@@ -107,7 +107,7 @@ def test_result_with_a_lone_surrogate_rejects_the_event(
     with account.client() as client:
         agent = Agent(client, lambda d: results[d.event.payload["n"]], state_dir=tmp_path)
         assert agent.run(until_empty=True).rejected == 2
-        receipts = [client.receipt(event_id) for event_id in ids]
+        receipts = [client.receipts.get(event_id) for event_id in ids]
     assert [(one.status, one.result) for one in receipts] == [
         ("quarantined", None),
         ("quarantined", None),
@@ -148,7 +148,7 @@ def test_sigterm_releases_unfinished_events(server: Server, listen: Callable[...
     listener.signal(signal.SIGTERM)
     assert listener.popen.wait(30) == 0, listener.tail()
     with account.client() as client:
-        detail = client.event(event_id)
+        detail = client.events.get(event_id)
     assert (detail.status, detail.attempts, detail.last_error) == ("pending", 0, None)
 
 

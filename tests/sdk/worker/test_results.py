@@ -72,7 +72,7 @@ def publish(client: sdk.Client, count: int = 1, **payload: Any) -> list[str]:
 
 def outcome(client: sdk.Client, event_id: str) -> Any:
     """Return the stored result, or the code at the start of the reason for the rejection."""
-    receipt = client.receipt(event_id)
+    receipt = client.receipts.get(event_id)
     if receipt.status == "completed":
         return receipt.result
     assert (receipt.status, receipt.attempts) == ("quarantined", 1)
@@ -246,7 +246,8 @@ def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path:
         account.run("listen", "--until-empty", "--exec", command, state=tmp_path)
         for event_id, text in zip(ids, ["1.10", *EXACT], strict=True):
             call = replace(
-                Calls(client.session).receipt(event_id), parse=lambda response: response.content
+                Calls(client.session).receipts.get(event_id),
+                parse=lambda response: response.content,
             )
             assert re.search(f'"result":{re.escape(text)}[,}}]', client.perform(call).decode())
 
@@ -262,7 +263,7 @@ def test_exec_command_reports_progress(real_server: Server, tmp_path: Path) -> N
         (event_id,) = publish(client)
         words = ("listen", "--until-empty", "--pass-credentials", "--exec", command)
         account.run(*words, state=tmp_path)
-        assert client.receipt(event_id).progress == {"step": 2}
+        assert client.receipts.get(event_id).progress == {"step": 2}
 
 
 @pytest.mark.parametrize("text", EXACT)
@@ -338,7 +339,7 @@ def test_webhook_handler_settles_through_the_client(
             status = handle_flask_request(receiver, request, handle, client=client)[1]
         else:
             status, _ = asgi(app, b"{}", {})
-        receipt = client.receipt(event_id)
+        receipt = client.receipts.get(event_id)
     assert (status, receipt.status, receipt.result) == (202, *expected)
 
 
@@ -359,7 +360,7 @@ def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_p
         """
         run_node(account, tmp_path, program)
         for event_id, message in zip(ids, cases.values(), strict=True):
-            assert f"{INVALID}: {message}" in str(client.receipt(event_id).last_error)
+            assert f"{INVALID}: {message}" in str(client.receipts.get(event_id).last_error)
 
 
 def test_record_bounds_the_total_size_of_large_results(
@@ -379,7 +380,7 @@ def test_progress_reaches_the_receipt_and_the_next_attempt(
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         if delivery.progress is not None:
-            return [delivery.progress, client.receipt(event_id).progress]
+            return [delivery.progress, client.receipts.get(event_id).progress]
         for bad, message in (({"a": "x" * 4096}, "4104 bytes"), ("half", "JSON object")):
             with pytest.raises(ValueError, match=message):
                 delivery.report(bad)
@@ -417,7 +418,9 @@ def test_claims_follows_all_pages(real_server: Server, tmp_path: Path) -> None:
         for _ in range(2):  # Together more than the 4 MiB of one page.
             ids += publish(client, 10, filler="x" * 250_000)
             client.claim(limit=10, lease_seconds=600, consumer="c")
-        assert sorted(event.event_id for event in client.claims(consumer="c").events) == sorted(ids)
+        assert sorted(
+            event.event_id for event in client.leases.list(consumer="c").events
+        ) == sorted(ids)
     program = 'console.log((await Client.fromEnvironment().claims({consumer: "c"})).events.length);'
     assert run_node(account, tmp_path, program) == 20
 
@@ -448,7 +451,7 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
 
     async def fetch_across_a_sleep(fetcher: Fetcher, *limits: int) -> sdk.Claim | None:
         if next(calls) == 2:
-            wait_until(lambda: client.stats().claimable, "the lease to run out")
+            wait_until(lambda: client.inbox.stats().claimable, "the lease to run out")
         claim = await fetch(fetcher, *limits)
         fetcher._state.schedule.wake()
         return claim

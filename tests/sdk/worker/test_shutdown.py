@@ -16,7 +16,7 @@ from restante_agent import (
     NotFound,
     StopReason,
 )
-from tests.sdk.agents import claim_requests, make_agent, noop_handler, running
+from tests.sdk.agents.list import claim_requests, make_agent, noop_handler, running
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import FakeServer
 

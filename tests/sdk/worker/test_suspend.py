@@ -17,7 +17,7 @@ from restante_agent._internal import clock
 from restante_agent.worker.agent import _runs
 from restante_agent.worker.state import WorkerState
 from testkit.waiting import wait_until
-from tests.sdk.agents import make_agent, noop_handler, running
+from tests.sdk.agents.list import make_agent, noop_handler, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer, served
@@ -199,9 +199,9 @@ def test_token_that_expired_during_suspend_is_not_sent(
     machine: Machine, server: FakeServer
 ) -> None:
     with Client(server.url, AGENT, SECRET) as client:
-        client.stats()
+        client.inbox.stats()
         machine.suspend(HOUR)
-        client.stats()
+        client.inbox.stats()
     assert machine.inbox.tokens_issued == 2
 
 

@@ -34,8 +34,10 @@ def call_with_usage(method: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
         except TypeError as error:
             _, *parameters = signature.parameters.values()
             usage = inspect.Signature([inspect.Parameter(p.name, p.kind) for p in parameters])
+            # The methods of the classes named `...Calls` belong to the client itself.
+            name = method.__qualname__.rpartition("Calls.")[2].lower()
             raise TypeError(
-                f"The arguments do not fit ({error}). Call it as client.{method.__name__}{usage}."
+                f"The arguments do not fit ({error}). Call it as client.{name}{usage}."
             ) from None
         raise
 

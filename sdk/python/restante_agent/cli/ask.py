@@ -52,7 +52,7 @@ wait_option = click.option(
 def agents(connection: Connection, **filters: str | None) -> None:
     """List the agents that you may publish to."""
     with connection.client() as client:
-        entries = client.agents(**filters)
+        entries = client.agents.list(**filters)
     if connection.as_json:
         print_json({"agents": [entry.raw for entry in entries], "next_page_token": None})
         return
@@ -136,7 +136,7 @@ def receipt(
     """
     with connection.client() as client:
         wait_until_ended(client, event_id, wait_seconds, project)
-        found = client.receipt(event_id, project=project)
+        found = client.receipts.get(event_id, project=project)
     if connection.as_json:
         print_json(found.raw)
         return

@@ -73,7 +73,9 @@ def create_assignment(connection: Connection, candidates: tuple[str, ...], **tas
     """
     with connection.client() as client:
         warn_if_report_is_ignored(client, task["report"])
-        _print_assignment(connection, client.assign(candidates=candidates or None, **task))
+        _print_assignment(
+            connection, client.assignments.create(candidates=candidates or None, **task)
+        )
 
 
 @assignment.command("show")
@@ -88,7 +90,7 @@ def show_assignment(
     """Show the state and result of an assignment."""
     with connection.client() as client:
         wait_until_ended(client, assignment_id, wait_seconds, project)
-        _print_assignment(connection, client.assignment(assignment_id, project=project))
+        _print_assignment(connection, client.assignments.get(assignment_id, project=project))
 
 
 @assignment.command("cancel")
@@ -100,7 +102,7 @@ def show_assignment(
 def cancel_assignment(connection: Connection, assignment_id: str, **options: Any) -> None:
     """Cancel an assignment. If an agent holds it, the state stays assigned until it stops."""
     with connection.client() as client:
-        _print_assignment(connection, client.cancel_assignment(assignment_id, **options))
+        _print_assignment(connection, client.assignments.cancel(assignment_id, **options))
 
 
 def _print_assignment(connection: Connection, task: Assignment) -> None:

@@ -61,7 +61,7 @@ def register_callback(
     """
     secret = signing_secret_file.readline().strip()
     with connection.client() as client:
-        created = client.register_callback(endpoint, secret, projects=projects, mode=mode)
+        created = client.callbacks.create(endpoint, secret, projects=projects, mode=mode)
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
@@ -74,7 +74,7 @@ def register_callback(
 def list_callbacks(connection: Connection, project: str) -> None:
     """List the agent's callbacks."""
     with connection.client() as client:
-        found = client.callbacks(project=project)
+        found = client.callbacks.list(project=project)
     if found and not connection.as_json:
         rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
         print_table(["callback", "status", "mode", "url"], rows)
@@ -91,7 +91,7 @@ def list_callbacks(connection: Connection, project: str) -> None:
 def remove_callback(connection: Connection, callback_id: str, project: str) -> None:
     """Remove a callback. The agent's events stay in its inbox."""
     with connection.client() as client:
-        client.remove_callback(callback_id, project=project)
+        client.callbacks.delete(callback_id, project=project)
     connection.print_result(
         {"callback_id": callback_id, "status": "removed"}, f"Removed {callback_id}."
     )

@@ -228,7 +228,7 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
 def stats(connection: Connection) -> None:
     """Show the inbox's event counts and its range of sequence numbers."""
     with connection.client() as client:
-        inbox = client.stats()
+        inbox = client.inbox.stats()
     if connection.as_json:
         print_json(inbox.raw)
         return
@@ -279,9 +279,11 @@ def tail(
         raise ConfigurationError("--json cannot be combined with --follow. Use --json-lines.")
     with connection.client() as client:
         if after is None:
-            inbox = client.stats()
+            inbox = client.inbox.stats()
             after = max(inbox.oldest_cursor, inbox.head - limit)
-        read = partial(client.read, projects=projects or None, status="open" if only_open else None)
+        read = partial(
+            client.events.list, projects=projects or None, status="open" if only_open else None
+        )
         page = read(after, limit=limit)
         if connection.as_json:
             print_json(page.raw)
@@ -352,7 +354,7 @@ def _preview_content(event: Event, client: Client | None) -> str:
     parts = [event.title, None if event.payload is None else preview(event.payload)]
     if client is not None and event.status == "completed":
         try:
-            result = client.event(event.event_id).result
+            result = client.events.get(event.event_id).result
             parts.append(None if result is None else f"result: {preview(result)}")
         except (NotFound, *TRANSIENT_ERRORS):
             parts.append("result not available")

@@ -242,7 +242,7 @@ def listen(
         skips = SkipCounter(handler)
         agent = Agent(client, skips, state_dir=connection.state_dir, **options)
         if check == "access":
-            client.with_options(retry=NO_RETRY).claims()
+            client.with_options(retry=NO_RETRY).leases.list()
             return
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     if only_if is not None or skips.count:

@@ -41,7 +41,7 @@ def memory() -> None:
 def get_key(connection: Connection, key: str, project: str) -> None:
     """Print the value of KEY. With --json, print the whole entry."""
     with connection.client() as client:
-        entry = client.memory_get(project, key)
+        entry = client.memory.get(project, key)
     print_json(entry.raw if connection.as_json else entry.value)
 
 
@@ -57,7 +57,7 @@ def put_key(
 ) -> None:
     """Set KEY to VALUE (any JSON value, @file, or - for stdin)."""
     with connection.client() as client:
-        _print_version(connection, client.memory_put(project, key, value, if_version=if_version))
+        _print_version(connection, client.memory.put(project, key, value, if_version=if_version))
 
 
 @memory.command("rm")
@@ -69,7 +69,7 @@ def put_key(
 def delete_key(connection: Connection, key: str, project: str, if_version: int | None) -> None:
     """Delete KEY."""
     with connection.client() as client:
-        _print_version(connection, client.memory_delete(project, key, if_version=if_version))
+        _print_version(connection, client.memory.delete(project, key, if_version=if_version))
 
 
 @memory.command("ls")
@@ -87,7 +87,7 @@ def list_keys(connection: Connection, projects: tuple[str, ...]) -> None:
     revision, has_more = None, True
     with connection.client() as client:
         while has_more:
-            page = client.memory_list(revision, limit=1_000, projects=projects or None)
+            page = client.memory.list(revision, limit=1_000, projects=projects or None)
             for entry in page.entries:
                 # A key that changes during the listing appears again on a later page.
                 entries.pop((entry.project, entry.key), None)

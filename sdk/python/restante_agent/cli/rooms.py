@@ -44,7 +44,7 @@ def room() -> None:
 def create_room(connection: Connection, **options: Any) -> None:
     """Create a room. An agent that creates a room becomes a member."""
     with connection.client() as client:
-        _print_room(connection, client.create_room(**options))
+        _print_room(connection, client.rooms.create(**options))
 
 
 @room.command("ls")
@@ -53,7 +53,7 @@ def create_room(connection: Connection, **options: Any) -> None:
 def list_rooms(connection: Connection) -> None:
     """List the rooms that you may read."""
     with connection.client() as client:
-        rooms = client.rooms()
+        rooms = client.rooms.list()
     if rooms and not connection.as_json:
         rows = ((item.room_id, item.name, item.project, item.last_number) for item in rooms)
         print_table(["room", "name", "project", "last number"], rows)
@@ -69,7 +69,7 @@ def list_rooms(connection: Connection) -> None:
 def show_room(connection: Connection, room_id: str) -> None:
     """Show a room and its members."""
     with connection.client() as client:
-        _print_room(connection, client.room(room_id))
+        _print_room(connection, client.rooms.get(room_id))
 
 
 @room.command("add")
@@ -81,7 +81,7 @@ def show_room(connection: Connection, room_id: str) -> None:
 def add_member(connection: Connection, **options: Any) -> None:
     """Add AGENT (a name or an ID) to a room."""
     with connection.client() as client:
-        _print_room(connection, client.add_room_member(**options))
+        _print_room(connection, client.rooms.add_member(**options))
 
 
 @room.command("remove")
@@ -93,7 +93,7 @@ def add_member(connection: Connection, **options: Any) -> None:
 def remove_member(connection: Connection, **options: Any) -> None:
     """Remove AGENT (a name or an ID) from a room."""
     with connection.client() as client:
-        _print_room(connection, client.remove_room_member(**options))
+        _print_room(connection, client.rooms.remove_member(**options))
 
 
 @room.command("post")
@@ -110,7 +110,7 @@ def post(connection: Connection, **options: Any) -> None:
     CONTENT is text, a JSON object, @file, or - for stdin.
     """
     with connection.client() as client:
-        posted = client.post(**options)
+        posted = client.rooms.post(**options)
     connection.print_result(posted.raw, f"Posted {posted.post_id} as number {posted.number}.")
 
 
@@ -125,7 +125,7 @@ def post(connection: Connection, **options: Any) -> None:
 def list_posts(connection: Connection, **options: Any) -> None:
     """Show a room's posts, oldest first."""
     with connection.client() as client:
-        page = client.posts(**options)
+        page = client.rooms.list_posts(**options)
     if connection.as_json or not page.posts:
         connection.print_result(page.raw, "No posts.")
         return

@@ -83,7 +83,7 @@ def create_schedule(
     with connection.client() as client:
         warn_if_report_is_ignored(client, event.report)
         try:
-            created = client.create_schedule(name, cron, event, **options)
+            created = client.schedules.create(name, cron, event, **options)
         except ScheduleExists:
             if not if_missing or not (namesakes := _find_by_name(client, name, None)):
                 raise
@@ -122,14 +122,14 @@ def update_schedule(
     changes = {name: given.pop(name, None) for name in ("cron", "timezone")}
     with connection.client() as client:
         warn_if_report_is_ignored(client, given.get("report"))
-        found = client.schedule(_resolve_id(client, reference, project), project=project)
+        found = client.schedules.get(_resolve_id(client, reference, project), project=project)
         if given:
             event = dict(found.event or {})
             event |= {f"backoff_{name}": value for name, value in event.pop("backoff", {}).items()}
             if event["type"] == event["payload"].get("type"):  # The type follows the payload.
                 event["type"] = given.get("payload", {}).get("type", event["type"])
             changes["event"] = Publication(**event | given)
-        updated = client.update_schedule(found.schedule_id, project=found.project, **changes)
+        updated = client.schedules.update(found.schedule_id, project=found.project, **changes)
     state = (
         "It is paused"
         if updated.paused
@@ -145,7 +145,7 @@ def update_schedule(
 def list_schedules(connection: Connection, project: str | None) -> None:
     """List the schedules that you created."""
     with connection.client() as client:
-        found = client.schedules(project=project)
+        found = client.schedules.list(project=project)
     if found and not connection.as_json:
         rows = (
             (s.schedule_id, s.name, s.cron, s.timezone, _get_status(s), _format(s.next_at))
@@ -170,7 +170,7 @@ def show_schedule(connection: Connection, reference: str, project: str | None) -
     SCHEDULE is the schedule's name or ID.
     """
     with connection.client() as client:
-        found = client.schedule(_resolve_id(client, reference, project), project=project)
+        found = client.schedules.get(_resolve_id(client, reference, project), project=project)
     if connection.as_json:
         print_json(found.raw)
         return
@@ -201,7 +201,7 @@ def pause_schedule(connection: Connection, reference: str, project: str | None) 
     SCHEDULE is the schedule's name or ID.
     """
     with connection.client() as client:
-        paused = client.pause_schedule(_resolve_id(client, reference, project), project=project)
+        paused = client.schedules.pause(_resolve_id(client, reference, project), project=project)
     connection.print_result(paused.raw, f"Paused {paused.schedule_id}.")
 
 
@@ -216,7 +216,7 @@ def resume_schedule(connection: Connection, reference: str, project: str | None)
     SCHEDULE is the schedule's name or ID.
     """
     with connection.client() as client:
-        resumed = client.resume_schedule(_resolve_id(client, reference, project), project=project)
+        resumed = client.schedules.resume(_resolve_id(client, reference, project), project=project)
     connection.print_result(
         resumed.raw,
         f"Resumed {resumed.schedule_id}. The next occurrence is at {_format(resumed.next_at)}.",
@@ -234,14 +234,14 @@ def delete_schedule(connection: Connection, reference: str, project: str | None)
     SCHEDULE is the schedule's name or ID.
     """
     with connection.client() as client:
-        deleted = client.delete_schedule(_resolve_id(client, reference, project), project=project)
+        deleted = client.schedules.delete(_resolve_id(client, reference, project), project=project)
     connection.print_result(
         {"schedule_id": deleted.schedule_id, "deleted": True}, f"Deleted {deleted.schedule_id}."
     )
 
 
 def _find_by_name(client: Client, name: str, project: str | None) -> list[Schedule]:
-    return [found for found in client.schedules(project=project) if found.name == name]
+    return [found for found in client.schedules.list(project=project) if found.name == name]
 
 
 def _resolve_id(client: Client, reference: str, project: str | None) -> str:

@@ -89,10 +89,10 @@ def find_review(client: Client, event: Event, progress: Mapping[str, Any]) -> st
     found, cursor, has_more = None, None, event.ordering_sequence != 1
     try:
         while has_more:
-            page = client.read(cursor, limit=100, projects=[event.project])
+            page = client.events.list(cursor, limit=100, projects=[event.project])
             for other in page.events:
                 if other.status == "completed" and other.ordering_key == event.ordering_key:
-                    detail = client.event(other.event_id)
+                    detail = client.events.get(other.event_id)
                     if isinstance(detail.progress, dict) and detail.result:
                         found = other.event_id if detail.progress == progress else None
             cursor, has_more = page.next_cursor, page.has_more

@@ -129,11 +129,11 @@ class WakeWatcher:
     async def check(self) -> int:
         """Do one round of `wait`. Return 0 if no wake is due, and raise errors of server downtime too."""
         # Statistics are the only counts that do not depend on a cursor.
-        stats = await self._client.stats(last_claim=True)
+        stats = await self._client.inbox.stats(last_claim=True)
         claimed_at = stats.last_claimed_at.timestamp() if stats.last_claimed_at else 0.0
         claimable = stats.claimable
         if self._projects and (claimable or self._previous is None):  # Report a wrong name at once.
-            claimable = (await self._client.stats(projects=self._projects)).claimable
+            claimable = (await self._client.inbox.stats(projects=self._projects)).claimable
         async with self._locked():
             if self.is_replaced():
                 return 0
@@ -142,7 +142,7 @@ class WakeWatcher:
                 return 0
         # An answer's report is claimable for a moment even if a waiting `ask` takes it.
         await anyio.sleep(MIN_GAP_SECONDS)
-        state = await self._client.state(limit=1)
+        state = await self._client.inbox.state(limit=1)
         if state.claimable == 0:  # The statistics also count the events of a paused agent.
             return 0
         async with self._locked():

@@ -105,7 +105,7 @@ class ApprovalInbox:
         return DirectoryEntry(agent_id=found.agent_id, name=found.agent_id, projects=found.projects)
 
     def _find_by_name(self) -> DirectoryEntry:
-        entries = self.client.agents()
+        entries = self.client.agents.list()
         entry = next((e for e in entries if self.name in (e.name, e.agent_id)), None)
         if entry is None:
             raise ConfigurationError(
@@ -185,7 +185,9 @@ class EventQuestions:
             question_id, reason = record["question_id"], "The agent no longer waits for approval."
             try:
                 with suppress(EventFinal, NotFound):
-                    self._client.cancel(question_id, reason=reason, project=record.get("project"))
+                    self._client.events.cancel(
+                        question_id, reason=reason, project=record.get("project")
+                    )
             except RestanteError as error:
                 log.warning("Cannot cancel the question %s: %s", question_id, error)
 
@@ -194,7 +196,7 @@ class EventQuestions:
         if self._delivery.stop_reason not in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED):
             return False
         try:
-            return self._client.event(self._event.event_id).status in ("pending", "claimed")
+            return self._client.events.get(self._event.event_id).status in ("pending", "claimed")
         except RestanteError as error:  # The network is often still down after a suspend.
             return not isinstance(error, NotFound)
 
@@ -216,7 +218,9 @@ class EventQuestions:
         if earlier.get("call") == call and is_recent:
             with suppress(NotFound):
                 receipt = self._retry(
-                    partial(self._client.receipt, earlier["question_id"], project=self._project)
+                    partial(
+                        self._client.receipts.get, earlier["question_id"], project=self._project
+                    )
                 )
                 if receipt.status in ("pending", "completed"):
                     return receipt.event_id

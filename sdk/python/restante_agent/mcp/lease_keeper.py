@@ -87,7 +87,7 @@ class LeaseKeeper:
         async with self._recovering:
             if not self._recovered:
                 with suppress(InsufficientScope, InvalidScope):  # This agent cannot hold leases.
-                    await self._client.release_all(consumer=self._consumer)
+                    await self._client.leases.release_all(consumer=self._consumer)
                 self._recovered = True
 
     @asynccontextmanager
@@ -123,7 +123,7 @@ class LeaseKeeper:
     async def add_unanswered(self) -> None:
         """Keep the leases of claims that got no answer, because the model is about to list them."""
         for claim_id in list(self._unanswered_claims):
-            claim = await self._background.resume(claim_id, consumer=self._consumer)
+            claim = await self._background.leases.resume(claim_id, consumer=self._consumer)
             for event in claim.events:
                 generation, used_at = event.claim_generation, self._awake_time.read()
                 self._leases.setdefault(
@@ -201,7 +201,7 @@ class LeaseKeeper:
             Settlement(id_, lease.generation, lease.release or renewal)
             for id_, lease in due.items()
         ]
-        for result in await self._background.settle(sent) if sent else ():
+        for result in await self._background.leases.settle(sent) if sent else ():
             lease = due[result.event_id]
             if result.error is not None:
                 lease.expires_at = 0.0
@@ -212,7 +212,7 @@ class LeaseKeeper:
 
     async def _resume(self, claim_id: str) -> None:
         held = {id_: lease for id_, lease in self._leases.items() if lease.claim_id == claim_id}
-        claim = await self._background.resume(
+        claim = await self._background.leases.resume(
             claim_id,
             {event_id: lease.generation for event_id, lease in held.items()},
             failed={
@@ -245,7 +245,7 @@ class LeaseKeeper:
             client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
             try:
                 await self.resume_expired()
-                await client.release_all(consumer=self._consumer)
+                await client.leases.release_all(consumer=self._consumer)
             except RestanteError as error:
                 log.warning("Cannot release the leases at exit error=%s", error)
                 return

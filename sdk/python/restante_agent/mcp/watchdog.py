@@ -159,7 +159,7 @@ def main() -> None:
         expires_at = elapsed_seconds() + lease_seconds
         while True:
             try:
-                client.release_all(consumer=consumer)
+                client.leases.release_all(consumer=consumer)
                 return
             except RestanteError as error:
                 if not isinstance(error, TRANSIENT_ERRORS) or elapsed_seconds() > expires_at:

@@ -288,4 +288,4 @@ def _cancel_events(client: Client, correlation_id: str) -> None:
     for receipt in reversed(_list_receipts(client, correlation_id)):
         with suppress(EventFinal):
             reason = "The outbox's leak test has ended."
-            client.cancel(receipt.event_id, reason=reason, project=receipt.raw["project"])
+            client.events.cancel(receipt.event_id, reason=reason, project=receipt.raw["project"])

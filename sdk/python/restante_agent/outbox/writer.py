@@ -10,7 +10,7 @@ import time
 import uuid
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from typing import Any
+from typing import Any, Unpack
 
 from restante_agent import _json
 from restante_agent._internal.handler_context import get_handler_context
@@ -23,7 +23,7 @@ from restante_agent.types.publication_forms import (
     build_publication,
     normalize_recipients,
 )
-from restante_agent.types.publishing import Publication
+from restante_agent.types.publishing import Publication, PublishOptions
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
 _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"
@@ -38,9 +38,7 @@ def enqueue(
     connection: Any,
     publication: PublicationLike | str | bytes | Sequence[str] | None = None,
     payload: object = None,
-    *,
-    idempotency_key: str | None = None,
-    **fields: Any,
+    **fields: Unpack[PublishOptions],
 ) -> str:
     """Add a publication to the outbox, as part of the connection's transaction. It never commits.
 
@@ -69,7 +67,7 @@ def enqueue(
             lacks its project or recipients.
 
     """
-    key, text = _build_row(publication, payload, idempotency_key, fields)
+    key, text = _build_row(publication, payload, fields.pop("idempotency_key", None), {**fields})
     if _is_async(connection):
         raise TypeError(
             f"{type(connection).__name__} is async. Use `await enqueue_async(...)` instead."
@@ -91,16 +89,14 @@ async def enqueue_async(
     connection: Any,
     publication: PublicationLike | str | bytes | Sequence[str] | None = None,
     payload: object = None,
-    *,
-    idempotency_key: str | None = None,
-    **fields: Any,
+    **fields: Unpack[PublishOptions],
 ) -> str:
     """Add a publication to the outbox like `enqueue`, through an async connection.
 
     `connection` is a SQLAlchemy `AsyncSession`, `async_scoped_session` or `AsyncConnection`, a
     connection of asyncpg, or an async connection or cursor of psycopg or aiosqlite.
     """
-    key, text = _build_row(publication, payload, idempotency_key, fields)
+    key, text = _build_row(publication, payload, fields.pop("idempotency_key", None), {**fields})
     is_pool = hasattr(connection, "acquire")  # A pool would commit the row by itself.
     if is_pool or not (_is_async(connection) and hasattr(connection, "execute")):
         raise TypeError(

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar, Unpack
 
 from restante_agent._internal.clock import count_steps
 from restante_agent._internal.http import Exchange, Pause
@@ -25,11 +25,11 @@ from restante_agent.errors import (
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources import Calls
 from restante_agent.resources.base import Call, fetch_default_project
-from restante_agent.resources.requests import quote_segment
+from restante_agent.resources.requests import build_body, quote_segment
 from restante_agent.types.assignments import Assignment
 from restante_agent.types.inbox import EventStatus
 from restante_agent.types.publication_forms import to_question
-from restante_agent.types.publishing import Publication, Receipt
+from restante_agent.types.publishing import PublishOptions, Receipt
 
 log = logging.getLogger("restante_agent")
 
@@ -54,17 +54,8 @@ def ask(
     *,
     capability: str | None = None,
     timeout: float | None = DEFAULT_TIMEOUT_SECONDS,
-    project: str | None = None,
-    type: str | None = None,
-    title: str | None = None,
-    priority: int | None = None,
-    correlation_id: str | None = None,
-    causation_id: str | None = None,
-    expires_in_seconds: float | None = None,
-    max_attempts: int | None = None,
-    report: Sequence[str] = (),
-    idempotency_key: str | None = None,
     require_person: bool = False,
+    **fields: Unpack[PublishOptions],
 ) -> Exchange[Any]:
     """Send a question to an agent, wait for it to finish, and return its result.
 
@@ -75,22 +66,14 @@ def ask(
     and starts other events.
 
     Args:
-        session: Supplied by the client.
         to: The name or ID of the agent. Give either this or `capability`.
         payload: A JSON object.
         capability: Create an assignment for any agent that has this capability.
         timeout: The seconds to wait, or None to wait forever. A failed last request is repeated once.
-        project: The default is the only project of the client or the recipient.
-        type: The default is the payload's ``type`` field, or else ``request``. Only with `to`.
-        title: One line that names the event for people. Only with `to`.
-        priority: From -100 to 100. Only with `to`.
-        correlation_id: Groups related events. Only with `to`.
-        causation_id: The default is the event that is being handled.
-        expires_in_seconds: Withdraw the question if it is still waiting after this time.
-        max_attempts: The number of failed attempts before quarantine. Only with `to`.
-        report: The statuses that cause a ``delivery_report`` event in the asking agent's inbox.
-        idempotency_key: A repeat with the same key waits for the first question's result.
         require_person: Accept only an answer that a person gave in the console. Only with `to`.
+        **fields: The options of `publish`. The default `type` is ``request``. A repeat with the same
+            `idempotency_key` waits for the first question's result. With `capability`, the only other
+            options are `project`, `causation_id`, `expires_in_seconds` and `report`.
 
     Returns:
         The agent's result, which is any JSON value, or None if it returned none. With
@@ -108,42 +91,27 @@ def ask(
         raise ConfigurationError("Provide either an agent's name or a capability, but not both.")
     if not isinstance(payload, Mapping):
         raise ConfigurationError("payload must be a JSON object, such as {'text': 'Hello'}.")
-    event_fields: dict[str, Any] = {
-        "type": type,
-        "title": title,
-        "priority": priority,
-        "correlation_id": correlation_id,
-        "max_attempts": max_attempts,
-    }
-    given = {name: value for name, value in event_fields.items() if value is not None}
+    given: dict[str, Any] = build_body(**fields)
+    project, key = given.pop("project", None), given.pop("idempotency_key", None)
     if to is None:
-        if names := [*given, *(["require_person"] if require_person else [])]:
+        deadline = given.pop("expires_in_seconds", None)
+        unsupported = [name for name in given if name not in ("causation_id", "report")]
+        if names := [*unsupported, *(["require_person"] if require_person else [])]:
             raise ConfigurationError(
                 f"{', '.join(names)} cannot be combined with a capability. Ask an agent by name."
             )
-        assign = calls.assign(
+        assign = calls.assignments.create(
             payload,
             capability=capability,
             project=project,
-            deadline_seconds=expires_in_seconds,
-            causation_id=causation_id,
-            report=report,
-            idempotency_key=idempotency_key,
+            deadline_seconds=deadline,
+            idempotency_key=key,
+            **given,
         )
         assignment = yield from waiter.send(assign)
         return (yield from waiter.follow(assignment, assignment.project))
-    question = Publication(
-        recipients=[to],
-        payload=payload,
-        project=project,
-        causation_id=causation_id,
-        expires_in_seconds=expires_in_seconds,
-        report=report,
-        **given,
-    )
-    published = yield from waiter.send(
-        calls.publish(to_question(question), idempotency_key=idempotency_key)
-    )
+    question = to_question({"to": to, "payload": payload, "project": project, **given})
+    published = yield from waiter.send(calls.publish(question, idempotency_key=key))
     event = published.events[0]
     # The token of the publish also covers the receipt, even without the read scope.
     project = project or (yield from fetch_default_project(session, [question]))
@@ -161,7 +129,6 @@ def wait_for_result(
     """Wait like `ask` for an event that this client published, and return its result.
 
     Args:
-        session: Supplied by the client.
         event_id: The ID of an event or an assignment. If the event belongs to an assignment that
             moves to another agent, the call follows it.
         timeout: The seconds to wait. 0 checks once, and None waits forever.
@@ -234,9 +201,11 @@ class _Waiter:
                 raise self._make_timeout_error(latest, error) from error
             seconds = math.ceil(min(MAX_WAIT_SECONDS, self._remaining))
             call: Call[Any] = (
-                calls.receipt(latest.event_id, wait_seconds=seconds, project=project)
+                calls.receipts.get(latest.event_id, wait_seconds=seconds, project=project)
                 if isinstance(latest, Receipt)
-                else calls.assignment(latest.assignment_id, wait_seconds=seconds, project=project)
+                else calls.assignments.get(
+                    latest.assignment_id, wait_seconds=seconds, project=project
+                )
             )
             sent_at, error, has_asked = self._session.monotonic(), None, True
             try:

@@ -8,11 +8,11 @@ from typing import Any
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.resources.base import (
     Call,
-    CallBuilder,
     build_parser,
     with_project,
     with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import (
     build_body,
     build_create,
@@ -26,10 +26,11 @@ from restante_agent.types.assignments import Assignment
 ASSIGNMENTS_PATH = "/api/v1/assignments"
 
 
-class AssignmentCalls(CallBuilder):
-    """The calls for assignments."""
+class Assignments(Resource[Mode]):
+    """Tasks that the server routes to a suitable agent."""
 
-    def assign(
+    @endpoint
+    def create(
         self,
         payload: Mapping[str, Any],
         *,
@@ -82,19 +83,21 @@ class AssignmentCalls(CallBuilder):
         request = build_create(ASSIGNMENTS_PATH, body, idempotency_key)
         return with_project(Call(request, build_parser(Assignment)), project)
 
-    def assignment(
+    @endpoint
+    def get(
         self, assignment_id: str, *, wait_seconds: int | None = None, project: str | None = None
     ) -> Call[Assignment]:
-        """Return an assignment. The options are those of `receipt`. Raises NotFound."""
+        """Return an assignment. The options are those of `receipts.get`. Raises NotFound."""
         path = f"{ASSIGNMENTS_PATH}/{quote_segment(assignment_id, 'assignment_id')}"
         return Call(build_outcome_poll(path, wait_seconds, project), build_parser(Assignment))
 
-    def cancel_assignment(
+    @endpoint
+    def cancel(
         self, assignment_id: str, *, reason: str, project: str | None = None
     ) -> Call[Assignment]:
         """Cancel an assignment. If an agent holds it, the state stays ``assigned`` until it stops.
 
-        `project` is as for `post`.
+        `project` is as for `rooms.post`.
 
         Raises:
             EventFinal: The assignment has already ended.

@@ -21,7 +21,6 @@ from restante_agent.resources.requests import (
     build_get,
     build_query,
     get_publish_scope,
-    quote_segment,
 )
 from restante_agent.types.decoding import decode
 from restante_agent.types.publishing import DirectoryEntry, Publication
@@ -93,21 +92,6 @@ class Call(Generic[T]):
             if response.headers.get("restante-version"):
                 raise
             raise parse_error(response.status, response.headers, response.content) from error
-
-
-class CallBuilder:
-    """The base of the classes that build calls for one session."""
-
-    def __init__(self, session: ApiSession) -> None:
-        self._session = session
-
-    def _path(self, suffix: str, agent_id: str | None = None) -> str:
-        owner = (
-            self._session.require_agent_id()
-            if agent_id is None
-            else quote_segment(agent_id, "agent_id")
-        )
-        return f"/api/v1/agents/{owner}/{suffix}"
 
 
 def build_parser(kind: type[T], **extra: Callable[[Response], Any]) -> Callable[[Response], T]:

@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
-from restante_agent.resources.base import Call, CallBuilder, build_parser, list_all
+from restante_agent.resources.base import Call, build_parser, list_all
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import (
     build_body,
     build_create,
@@ -18,10 +19,11 @@ from restante_agent.resources.requests import (
 from restante_agent.types.callbacks import Callback, RemovedCallback
 
 
-class CallbackCalls(CallBuilder):
-    """The calls for callbacks."""
+class Callbacks(Resource[Mode]):
+    """The URLs to which the server posts this agent's events."""
 
-    def register_callback(
+    @endpoint
+    def create(
         self,
         url: str,
         secret: str,
@@ -52,13 +54,15 @@ class CallbackCalls(CallBuilder):
         request = build_create(self._path("callbacks"), body, idempotency_key)
         return Call(_with_callback_scope(request, *slugs), build_parser(Callback))
 
-    def callbacks(self, *, project: str) -> Call[tuple[Callback, ...]]:
+    @endpoint
+    def list(self, *, project: str) -> Call[tuple[Callback, ...]]:
         """Return the agent's callbacks. `project` is any in which it has the callback scope."""
         request = _with_callback_scope(build_get(self._path("callbacks")), project)
         return list_all(request, "callbacks", Callback)
 
-    def remove_callback(self, callback_id: str, *, project: str) -> Call[RemovedCallback]:
-        """Remove a callback, or raise NotFound. `project` is as for `callbacks`."""
+    @endpoint
+    def delete(self, callback_id: str, *, project: str) -> Call[RemovedCallback]:
+        """Remove a callback, or raise NotFound. `project` is as for `list`."""
         path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
         removed = RemovedCallback(callback_id=callback_id)
         return Call(

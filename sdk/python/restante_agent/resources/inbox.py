@@ -6,15 +6,55 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from restante_agent._internal.http import Request
-from restante_agent.resources.base import Call, CallBuilder, build_parser
-from restante_agent.resources.requests import build_get, build_post, build_query, quote_segment
+from restante_agent.resources.base import Call, build_parser
+from restante_agent.resources.endpoints import Mode, Resource, Unsent, endpoint
+from restante_agent.resources.publishing import EVENTS_PATH
+from restante_agent.resources.requests import (
+    build_get,
+    build_post,
+    build_query,
+    get_publish_scope,
+    quote_segment,
+)
 from restante_agent.types.inbox import CommitResult, EventDetail, Page, State, Stats
+from restante_agent.types.publishing import CancelResult
 
 
-class InboxCalls(CallBuilder):
-    """The calls for reading an inbox."""
+class Inbox(Resource[Mode]):
+    """The counts, the snapshot and the cursor of this agent's inbox."""
 
-    def read(
+    @endpoint
+    def commit(self, through_cursor: int, *, epoch: str | None = None) -> Call[CommitResult]:
+        """Complete up to 1,000 pending, never claimed events at or below `through_cursor`."""
+        request = build_post(self._path("inbox/commit"), through_cursor=through_cursor, epoch=epoch)
+        return Call(request, build_parser(CommitResult))
+
+    @endpoint
+    def stats(
+        self, *, projects: Sequence[str] | None = None, last_claim: bool = False
+    ) -> Call[Stats]:
+        """Return the inbox's counts, optionally only for `projects`.
+
+        With `last_claim`, the result also has `last_claimed_at`.
+        """
+        flag = "true" if last_claim else None
+        request = build_get(self._path("inbox/stats"), projects=projects, last_claim=flag)
+        return Call(request, build_parser(Stats))
+
+    @endpoint
+    def state(
+        self, url: str | None = None, *, limit: int | None = None, page_token: str | None = None
+    ) -> Call[State]:
+        """Return a page of the snapshot to resume from. `url` is `CursorGone.state_url`."""
+        path = self.session.to_local_path(url) if url else self._path("state")
+        return Call(build_get(path, limit=limit, page_token=page_token), build_parser(State))
+
+
+class Events(Resource[Mode]):
+    """Read this agent's events without claiming them, or cancel one that you published."""
+
+    @endpoint
+    def list(
         self,
         after_cursor: int | None = None,
         *,
@@ -51,7 +91,8 @@ class InboxCalls(CallBuilder):
         )
         return Call(request, build_parser(Page, etag=lambda response: response.headers.get("etag")))
 
-    def read_if_changed(
+    @endpoint
+    def list_if_changed(
         self,
         etag: str,
         after_cursor: int | None = None,
@@ -62,8 +103,8 @@ class InboxCalls(CallBuilder):
         wait_seconds: int | None = None,
         epoch: str | None = None,
     ) -> Call[Page | None]:
-        """Return a page like `read`, or None if the page still has this `etag`."""
-        call = self.read(
+        """Return a page like `list`, or None if the page still has this `etag`."""
+        call = Events[Unsent](self.session).list(
             after_cursor,
             limit=limit,
             projects=projects,
@@ -76,36 +117,24 @@ class InboxCalls(CallBuilder):
             request, lambda response: None if response.status == 304 else call.parse(response)
         )
 
-    def commit(self, through_cursor: int, *, epoch: str | None = None) -> Call[CommitResult]:
-        """Complete up to 1,000 pending, never claimed events at or below `through_cursor`."""
-        request = build_post(self._path("inbox/commit"), through_cursor=through_cursor, epoch=epoch)
-        return Call(request, build_parser(CommitResult))
-
-    def event(self, event_id: str) -> Call[EventDetail]:
+    @endpoint
+    def get(self, event_id: str) -> Call[EventDetail]:
         """Return an event with its result, last error and history. Raises NotFound."""
         path = self._path(f"inbox/{quote_segment(event_id, 'event_id')}")
         return Call(build_get(path), build_parser(EventDetail))
 
-    def stats(
-        self, *, projects: Sequence[str] | None = None, last_claim: bool = False
-    ) -> Call[Stats]:
-        """Return the inbox's counts, optionally only for `projects`.
+    @endpoint
+    def cancel(
+        self, event_id: str, *, reason: str, project: str | None = None
+    ) -> Call[CancelResult]:
+        """Cancel an event that this client published. An agent passes `project` to get the scope.
 
-        With `last_claim`, the result also has `last_claimed_at`.
+        Raises:
+            EventFinal: The event is already in a final state.
+
         """
-        flag = "true" if last_claim else None
-        request = build_get(self._path("inbox/stats"), projects=projects, last_claim=flag)
-        return Call(request, build_parser(Stats))
-
-    def state(
-        self, url: str | None = None, *, limit: int | None = None, page_token: str | None = None
-    ) -> Call[State]:
-        """Return a page of the snapshot to resume from. `url` is `CursorGone.state_url`."""
-        path = self._session.to_local_path(url) if url else self._path("state")
-        return Call(build_get(path, limit=limit, page_token=page_token), build_parser(State))
-
-    def subscribe(self, *, after_cursor: int | None = None) -> Request:
-        """Return the request that opens the notification stream."""
-        headers = {"accept": "text/event-stream", "cache-control": "no-store"}
-        request = build_get(self._path("subscribe"), after_cursor=after_cursor)
-        return replace(request, headers=headers, stream=True)
+        request = build_post(
+            f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}/cancel", reason=reason
+        )
+        scope = get_publish_scope(project)
+        return Call(replace(request, scope=scope), build_parser(CancelResult))

@@ -17,15 +17,16 @@ from restante_agent.errors import (
     build_api_error,
 )
 from restante_agent.protocol.session import ApiSession
-from restante_agent.resources.base import Call, CallBuilder, build_parser, is_replayed
+from restante_agent.resources.base import Call, build_parser, is_replayed
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.publishing import (
     fill_in_cause,
-    fill_in_project,
     get_turn_scope,
-    lacks_project,
+    with_default_project,
 )
 from restante_agent.resources.requests import (
     build_body,
+    build_create,
     build_get,
     build_post,
     generate_key,
@@ -60,6 +61,7 @@ from restante_agent.types.publication_forms import (
     PublicationLike,
     to_publications,
 )
+from restante_agent.types.publishing import Publication
 
 ASK_SCOPE = "granted"
 _RESULTS = {
@@ -75,9 +77,10 @@ _OWN_ENDINGS = {
 }
 
 
-class LeaseCalls(CallBuilder):
-    """The calls for leases."""
+class LeaseCalls(Resource[Mode]):
+    """The client's own methods for leases."""
 
+    @endpoint
     def claim(
         self,
         *,
@@ -101,15 +104,15 @@ class LeaseCalls(CallBuilder):
             prefetch: How many more events the server may add, if they can safely wait behind those.
             probe: Prefer the events that were claimed least recently, as workers do in an outage.
             lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
-            consumer: The name that holds the leases, for `claims` and `release_all`.
+            consumer: The name that holds the leases, for `leases.list` and `leases.release_all`.
             claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
-            resumable: Promise to call `resume` if a lease expires, so that the sender is not told
+            resumable: Promise to call `leases.resume` if a lease expires, so that the sender is not told
                 of a quarantine that may not last.
             projects: Claim only events of these projects.
             wait_seconds: Wait up to this long (at most 30) for an event.
             after_cursor: A cursor to validate. It does not filter events.
             epoch: An epoch to validate.
-            settlements: Applied before the claim, as by `settle`. Check the claim's `results`.
+            settlements: Applied before the claim, as by `leases.settle`. Check the claim's `results`.
 
         Raises:
             CursorGone: The cursor or the epoch is no longer valid.
@@ -148,6 +151,94 @@ class LeaseCalls(CallBuilder):
 
         return Call(request, parse)
 
+    @endpoint
+    def ack(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        result: Any = None,
+        run: RunReport | None = None,
+    ) -> Call[AckResult]:
+        """Complete an event. Repeating the call is safe and returns the first outcome.
+
+        `result` is any JSON value, dataclass or Pydantic model. None means no result.
+
+        Raises:
+            ValueError: The result cannot be serialized. Nothing was sent.
+            PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
+            StaleClaim: The lease has ended.
+
+        """
+        return build_settle_call(
+            self.session, Settlement(event_id, claim_generation, Ack(result), run)
+        )
+
+    @endpoint
+    def release(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        delay_seconds: float | None = None,
+        error: AttemptFailed | None = None,
+        outage: str | None = None,
+        ask: PublicationLike | None = None,
+        run: RunReport | None = None,
+    ) -> Call[ReleaseResult]:
+        """Return an event to the inbox (nack), claimable again after `delay_seconds`.
+
+        The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
+        pass the reason as `outage` instead (at most 500 characters). The console shows it.
+
+        `ask` is a publication to one recipient. The event then waits for its answer, as with `Ask`.
+        If the question cannot be published, this raises the errors of `publish` and keeps the lease.
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        if sum(reason is not None for reason in (error, outage, ask)) > 1:
+            raise ConfigurationError("Pass only one of error, outage and ask.")
+        action: AnyRelease = error or (Release() if outage is None else Outage(outage))
+        settlement = Settlement(
+            event_id, claim_generation, action if ask is None else Ask(ask), run
+        )
+        return build_settle_call(self.session, settlement, delay_seconds=delay_seconds)
+
+    @endpoint
+    def reject(
+        self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
+    ) -> Call[RejectResult]:
+        """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
+        return build_settle_call(
+            self.session, Settlement(event_id, claim_generation, Reject(reason), run)
+        )
+
+    @endpoint
+    def renew(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        lease_seconds: int | None = None,
+        progress: Mapping[str, Any] | None = None,
+        run: RunReport | None = None,
+    ) -> Call[RenewResult]:
+        """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
+
+        Raises:
+            StaleClaim: The lease has ended.
+
+        """
+        settlement = Settlement(event_id, claim_generation, Renew(lease_seconds, progress), run)
+        return build_settle_call(self.session, settlement)
+
+
+class Leases(Resource[Mode]):
+    """List, resume or settle several leases at once."""
+
+    @endpoint
     def resume(
         self,
         claim_id: str,
@@ -186,7 +277,8 @@ class LeaseCalls(CallBuilder):
         )
         return Call(request, build_parser(Claim, sent_at=_get_sent_at))
 
-    def claims(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
+    @endpoint
+    def list(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`."""
         path, parse_page = (
             self._path("inbox/claims"),
@@ -212,96 +304,20 @@ class LeaseCalls(CallBuilder):
 
         return page_after(None)
 
+    @endpoint
     def release_all(self, *, consumer: str) -> Call[ReleaseAllResult]:
         """Release all events that `consumer` holds, without counting the attempts."""
         request = build_post(self._path("inbox/release"), consumer=consumer)
         return Call(request, build_parser(ReleaseAllResult))
 
-    def ack(
-        self,
-        event_id: str,
-        claim_generation: int,
-        *,
-        result: Any = None,
-        run: RunReport | None = None,
-    ) -> Call[AckResult]:
-        """Complete an event. Repeating the call is safe and returns the first outcome.
-
-        `result` is any JSON value, dataclass or Pydantic model. None means no result.
-
-        Raises:
-            ValueError: The result cannot be serialized. Nothing was sent.
-            PayloadTooLarge: The result exceeds the limit of the server or a proxy. The lease is kept.
-            StaleClaim: The lease has ended.
-
-        """
-        return build_settle_call(
-            self._session, Settlement(event_id, claim_generation, Ack(result), run)
-        )
-
-    def release(
-        self,
-        event_id: str,
-        claim_generation: int,
-        *,
-        delay_seconds: float | None = None,
-        error: AttemptFailed | None = None,
-        outage: str | None = None,
-        ask: PublicationLike | None = None,
-        run: RunReport | None = None,
-    ) -> Call[ReleaseResult]:
-        """Return an event to the inbox (nack), claimable again after `delay_seconds`.
-
-        The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
-        pass the reason as `outage` instead (at most 500 characters). The console shows it.
-
-        `ask` is a publication to one recipient. The event then waits for its answer, as with `Ask`.
-        If the question cannot be published, this raises the errors of `publish` and keeps the lease.
-
-        Raises:
-            StaleClaim: The lease has ended.
-
-        """
-        if sum(reason is not None for reason in (error, outage, ask)) > 1:
-            raise ConfigurationError("Pass only one of error, outage and ask.")
-        action: AnyRelease = error or (Release() if outage is None else Outage(outage))
-        settlement = Settlement(
-            event_id, claim_generation, action if ask is None else Ask(ask), run
-        )
-        return build_settle_call(self._session, settlement, delay_seconds=delay_seconds)
-
-    def reject(
-        self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
-    ) -> Call[RejectResult]:
-        """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
-        return build_settle_call(
-            self._session, Settlement(event_id, claim_generation, Reject(reason), run)
-        )
-
-    def renew(
-        self,
-        event_id: str,
-        claim_generation: int,
-        *,
-        lease_seconds: int | None = None,
-        progress: Mapping[str, Any] | None = None,
-        run: RunReport | None = None,
-    ) -> Call[RenewResult]:
-        """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
-
-        Raises:
-            StaleClaim: The lease has ended.
-
-        """
-        settlement = Settlement(event_id, claim_generation, Renew(lease_seconds, progress), run)
-        return build_settle_call(self._session, settlement)
-
+    @endpoint
     def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
         """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
         request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
         scope = _get_ask_scope(item.action for item in settlements)
         return Call(replace(request, scope=scope), _parse_settled)
 
+    @endpoint
     def turn(
         self,
         settlements: Sequence[Settlement] = (),
@@ -328,34 +344,16 @@ class LeaseCalls(CallBuilder):
         publications = fill_in_cause(to_publications(publish), get_handler_context().causation_id)
         if memory:
             body["memory"] = [write.as_json() for write in memory]
-        if publications:
-            body["publish"] = [publication.as_json() for publication in publications]
-        request = Request(
-            method="POST",
-            path=self._path("inbox/turn"),
-            body=body,
-            headers={"idempotency-key": idempotency_key or generate_key()},
-            scope=_get_ask_scope(item.action for item in settlements)
-            or get_turn_scope(memory, publications, projects),
-            probe=_build_probe(self._session),
-        )
+        request = build_create(self._path("inbox/turn"), body, idempotency_key)
+        ask_scope = _get_ask_scope(item.action for item in settlements)
 
-        def in_project(project: str) -> Call[TurnResult]:
-            return self.turn(
-                settlements,
-                memory=memory,
-                publish=fill_in_project(publications, project),
-                projects=projects,
-                idempotency_key=idempotency_key,
-            )
+        def build(items: Sequence[Publication]) -> Call[TurnResult]:
+            parts = body | build_body(publish=[item.as_json() for item in items] or None)
+            scope = ask_scope or get_turn_scope(memory, items, projects)
+            filled = replace(request, body=parts, scope=scope, probe=_build_probe(self.session))
+            return Call(filled, build_parser(TurnResult, replayed=is_replayed))
 
-        parse = build_parser(TurnResult, replayed=is_replayed)
-        return Call(
-            request,
-            parse,
-            in_project=in_project if lacks_project(publications) else None,
-            publications=publications,
-        )
+        return with_default_project(build, publications)
 
 
 def build_settle_call(session: ApiSession, item: Settlement, **extra: object) -> Call[Any]:

@@ -6,19 +6,22 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from restante_agent._internal.http import Request
-from restante_agent.resources.base import Call, CallBuilder, build_parser
+from restante_agent.resources.base import Call, build_parser
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import build_get, quote_segment
 from restante_agent.types.memory import MemoryChanges, MemoryEntry
 
 
-class MemoryCalls(CallBuilder):
-    """The calls for memory."""
+class Memory(Resource[Mode]):
+    """The agent's key-value memory."""
 
-    def memory_get(self, project: str, key: str) -> Call[MemoryEntry]:
+    @endpoint
+    def get(self, project: str, key: str) -> Call[MemoryEntry]:
         """Return an entry of the agent's own memory. Raises NotFound if the key does not exist."""
         return Call(build_get(self._memory_path(None, project, key)), build_parser(MemoryEntry))
 
-    def memory_put(
+    @endpoint
+    def put(
         self,
         project: str,
         key: str,
@@ -46,7 +49,8 @@ class MemoryCalls(CallBuilder):
             "PUT", project, key, {"value": value}, if_version, agent_id, notify=notify
         )
 
-    def memory_patch(
+    @endpoint
+    def patch(
         self,
         project: str,
         key: str,
@@ -56,12 +60,13 @@ class MemoryCalls(CallBuilder):
         agent_id: str | None = None,
         notify: bool = False,
     ) -> Call[MemoryEntry]:
-        """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory_put`."""
+        """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory.put`."""
         return self._write_memory(
             "PATCH", project, key, {"merge": merge}, if_version, agent_id, notify=notify
         )
 
-    def memory_delete(
+    @endpoint
+    def delete(
         self,
         project: str,
         key: str,
@@ -70,10 +75,11 @@ class MemoryCalls(CallBuilder):
         agent_id: str | None = None,
         notify: bool = False,
     ) -> Call[MemoryEntry]:
-        """Delete a key, or raise NotFound. The options are those of `memory_put`."""
+        """Delete a key, or raise NotFound. The options are those of `memory.put`."""
         return self._write_memory("DELETE", project, key, None, if_version, agent_id, notify=notify)
 
-    def memory_list(
+    @endpoint
+    def list(
         self,
         after_revision: int | None = None,
         *,
@@ -109,8 +115,8 @@ class MemoryCalls(CallBuilder):
         headers: dict[str, str] = {}
         if if_version is not None:
             headers = {"if-match": f'"{if_version}"'} if if_version else {"if-none-match": "*"}
-        owner = agent_id or self._session.agent_id
-        is_own = owner in ("me", self._session.credentials.principal_id)
+        owner = agent_id or self.session.agent_id
+        is_own = owner in ("me", self.session.credentials.principal_id)
         # The response has the value only if the token may read it.
         own_scope = f"agent:{project}:memory agent:{project}:read?"
         request = Request(

@@ -2,58 +2,56 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TypeVar, Unpack
 
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.resources.base import (
     Call,
-    CallBuilder,
     build_parser,
     is_replayed,
     list_all,
     with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import (
     build_create,
     build_get,
     build_outcome_poll,
-    build_post,
     generate_key,
-    get_publish_scope,
     quote_segment,
 )
 from restante_agent.types.memory import MemoryWrite
 from restante_agent.types.publication_forms import (
     PublicationLike,
     build_publication,
-    to_publication,
     to_publications,
 )
 from restante_agent.types.publishing import (
-    CancelResult,
     DirectoryEntry,
     Publication,
+    PublishOptions,
     PublishResult,
     Receipt,
     ReceiptPage,
 )
 
+T = TypeVar("T")
+
 EVENTS_PATH = "/api/v1/events"
 
 
-class PublishingCalls(CallBuilder):
-    """The calls for publishing."""
+class PublishingCalls(Resource[Mode]):
+    """The client's own methods for publishing."""
 
+    @endpoint
     def publish(
         self,
         /,
         to: str | Sequence[str] | PublicationLike | None = None,
         payload: object = None,
-        *,
-        idempotency_key: str | None = None,
-        **fields: Any,
+        **fields: Unpack[PublishOptions],
     ) -> Call[PublishResult]:
         """Publish a message to all its recipients or to none, and return the new events.
 
@@ -62,10 +60,13 @@ class PublishingCalls(CallBuilder):
         Args:
             to: The names or IDs of the recipients, or a whole `Publication` or a dict of its fields.
             payload: A JSON object, dataclass or Pydantic model.
-            idempotency_key: At most 128 characters. Derive it from your own operation, so that a
-                repeat after a crash publishes only once. The default is a random key.
-            **fields: Other fields of `Publication`. With a separate `payload`, the default `type`
-                is the payload's ``type`` field, or else ``message``.
+            **fields: The fields that `Publication` describes: type, title, project, priority,
+                idempotency_key, ordering_key, delay_seconds, available_at, expires_in_seconds,
+                expires_at, max_attempts, backoff_base_seconds, backoff_max_seconds, correlation_id,
+                causation_id, reply_to, supersedes_key, corrects and report. With a separate
+                `payload`, the default `type` is the payload's ``type`` field, or else ``message``.
+                Derive `idempotency_key` from your own operation, so that a repeat after a crash
+                publishes only once.
 
         Raises:
             ConfigurationError: The project is missing, and the client has no default project.
@@ -74,22 +75,22 @@ class PublishingCalls(CallBuilder):
             IdempotencyKeyReused: The key was already used with a different message.
 
         """
-        return _publish(EVENTS_PATH, build_publication(to, payload, fields), idempotency_key)
+        key = fields.pop("idempotency_key", None)
+        return _publish(build_publication(to, payload, fields), key)
 
+    @endpoint
     def publish_many(
         self, publications: Sequence[PublicationLike], *, idempotency_key: str | None = None
     ) -> Call[PublishResult]:
         """Publish several messages like `publish`, in order and in one transaction."""
-        return _publish(EVENTS_PATH, to_publications(publications), idempotency_key)
+        return _publish(to_publications(publications), idempotency_key)
 
-    def publish_to(
-        self, agent_id: str, publication: PublicationLike, *, idempotency_key: str | None = None
-    ) -> Call[PublishResult]:
-        """Publish like `publish`, to one agent by name or ID. Leave `publication.recipients` empty."""
-        path = self._path("events", agent_id)
-        return _publish(path, to_publication(publication), idempotency_key)
 
-    def receipt(
+class Receipts(Resource[Mode]):
+    """The status and result of the events that this client published."""
+
+    @endpoint
+    def get(
         self, event_id: str, *, wait_seconds: int | None = None, project: str | None = None
     ) -> Call[Receipt]:
         """Return the status and result of an event that this client published. Raises NotFound.
@@ -104,7 +105,8 @@ class PublishingCalls(CallBuilder):
         path = f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}"
         return Call(build_outcome_poll(path, wait_seconds, project), build_parser(Receipt))
 
-    def receipts(
+    @endpoint
+    def list(
         self,
         *,
         correlation_id: str | None = None,
@@ -122,22 +124,12 @@ class PublishingCalls(CallBuilder):
         )
         return Call(request, build_parser(ReceiptPage))
 
-    def cancel(
-        self, event_id: str, *, reason: str, project: str | None = None
-    ) -> Call[CancelResult]:
-        """Cancel an event that this client published. An agent passes `project` to get the scope.
 
-        Raises:
-            EventFinal: The event is already in a final state.
+class Agents(Resource[Mode]):
+    """The directory of agents that this client may publish to."""
 
-        """
-        request = build_post(
-            f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}/cancel", reason=reason
-        )
-        scope = get_publish_scope(project)
-        return Call(replace(request, scope=scope), build_parser(CancelResult))
-
-    def agents(
+    @endpoint
+    def list(
         self, *, project: str | None = None, capability: str | None = None
     ) -> Call[tuple[DirectoryEntry, ...]]:
         """Return the agents that this client may publish to, from all pages of the directory.
@@ -163,9 +155,7 @@ def get_turn_scope(
     return " ".join(sorted(scopes))
 
 
-def _publish(
-    path: str, content: Publication | Sequence[Publication], key: str | None
-) -> Call[PublishResult]:
+def _publish(content: Publication | Sequence[Publication], key: str | None) -> Call[PublishResult]:
     cause, header_key = get_handler_context().causation_id, key or generate_key()
     is_single = isinstance(content, Publication)
     publications = [content] if isinstance(content, Publication) else content
@@ -182,11 +172,20 @@ def _publish(
 
     def build(items: Sequence[Publication]) -> Call[PublishResult]:
         events = [item.as_json() for item in items]
-        request = build_create(path, events[0] if is_single else {"events": events}, header_key)
+        request = build_create(
+            EVENTS_PATH, events[0] if is_single else {"events": events}, header_key
+        )
         return Call(replace(request, scope=get_turn_scope((), items, ())), parse)
 
+    return with_default_project(build, publications)
+
+
+def with_default_project(
+    build: Callable[[Sequence[Publication]], Call[T]], publications: Sequence[Publication]
+) -> Call[T]:
+    """Return the call for these publications. If one names no project, it first looks that up."""
     call = build(publications)
-    if not lacks_project(publications):
+    if all(publication.project is not None for publication in publications):
         return call
     return replace(
         call,
@@ -208,7 +207,3 @@ def fill_in_cause(publications: Sequence[Publication], event_id: str | None) -> 
         replace(item, causation_id=event_id) if event_id and item.causation_id is None else item
         for item in publications
     ]
-
-
-def lacks_project(publications: Sequence[Publication]) -> bool:
-    return any(publication.project is None for publication in publications)

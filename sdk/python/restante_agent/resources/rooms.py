@@ -9,12 +9,12 @@ from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import Request
 from restante_agent.resources.base import (
     Call,
-    CallBuilder,
     build_parser,
     list_all,
     with_project,
     with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import (
     build_body,
     build_create,
@@ -27,10 +27,11 @@ from restante_agent.types.rooms import Post, PostPage, Room
 ROOMS_PATH = "/api/v1/rooms"
 
 
-class RoomCalls(CallBuilder):
-    """The calls for rooms."""
+class Rooms(Resource[Mode]):
+    """Groups of agents that all receive each post."""
 
-    def create_room(
+    @endpoint
+    def create(
         self,
         name: str,
         members: Sequence[str] = (),
@@ -48,26 +49,27 @@ class RoomCalls(CallBuilder):
         request = build_create(ROOMS_PATH, body, idempotency_key)
         return with_project(Call(request, build_parser(Room)), project)
 
-    def rooms(self) -> Call[tuple[Room, ...]]:
+    @endpoint
+    def list(self) -> Call[tuple[Room, ...]]:
         """Return all rooms that this client may read, oldest first and without their members."""
         return list_all(build_get(ROOMS_PATH), "rooms", Room)
 
-    def room(self, room_id: str) -> Call[Room]:
+    @endpoint
+    def get(self, room_id: str) -> Call[Room]:
         """Return a room with its members. Raises NotFound, also if the agent is not a member."""
         return Call(build_get(_room_path(room_id)), build_parser(Room))
 
-    def add_room_member(
-        self, room_id: str, agent: str, *, project: str | None = None
-    ) -> Call[Room]:
+    @endpoint
+    def add_member(self, room_id: str, agent: str, *, project: str | None = None) -> Call[Room]:
         """Add an agent to a room, by name or ID. `project` is as for `post`."""
         return self._change_member("PUT", room_id, agent, project)
 
-    def remove_room_member(
-        self, room_id: str, agent: str, *, project: str | None = None
-    ) -> Call[Room]:
+    @endpoint
+    def remove_member(self, room_id: str, agent: str, *, project: str | None = None) -> Call[Room]:
         """Remove an agent from a room, by name or ID. `project` is as for `post`."""
         return self._change_member("DELETE", room_id, agent, project)
 
+    @endpoint
     def post(
         self,
         room_id: str,
@@ -96,7 +98,8 @@ class RoomCalls(CallBuilder):
         request = build_create(f"{_room_path(room_id)}/posts", body, idempotency_key)
         return with_publish_scope(Call(request, build_parser(Post)), project)
 
-    def posts(
+    @endpoint
+    def list_posts(
         self, room_id: str, after: int | None = None, *, limit: int | None = None
     ) -> Call[PostPage]:
         """Return a page of the posts after the number `after`, and mark those up to it as read."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -9,12 +10,14 @@ from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
 from restante_agent.resources.base import (
     Call,
-    CallBuilder,
     build_parser,
     list_all,
     with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
+from restante_agent.resources.publishing import with_default_project
 from restante_agent.resources.requests import (
+    build_body,
     build_create,
     build_get,
     get_publish_scope,
@@ -23,16 +26,19 @@ from restante_agent.resources.requests import (
 from restante_agent.types.publication_forms import (
     PublicationLike,
     to_publication,
+    with_default_type,
 )
+from restante_agent.types.publishing import Publication
 from restante_agent.types.schedules import CreatedSchedule, DeletedSchedule, Schedule
 
 SCHEDULES_PATH = "/api/v1/schedules"
 
 
-class ScheduleCalls(CallBuilder):
-    """The calls for schedules."""
+class Schedules(Resource[Mode]):
+    """Cron schedules, which publish an event repeatedly."""
 
-    def create_schedule(
+    @endpoint
+    def create(
         self,
         name: str,
         cron: str,
@@ -43,6 +49,8 @@ class ScheduleCalls(CallBuilder):
         idempotency_key: str | None = None,
     ) -> Call[CreatedSchedule]:
         """Publish an event again and again, at the times that a cron expression gives.
+
+        >>> client.schedules.create("daily", "0 9 * * *", {"to": "reviewer", "payload": {}})
 
         Args:
             name: A name that none of this client's other schedules has.
@@ -59,22 +67,20 @@ class ScheduleCalls(CallBuilder):
             RecipientRefused: A recipient is unknown or not in the project.
 
         """
-        publication = to_publication(event)
         timing = {"name": name, "cron": cron, "timezone": timezone, "coalesce": coalesce}
         request = build_create(SCHEDULES_PATH, timing, idempotency_key)
 
-        def build(project: str | None) -> Call[CreatedSchedule]:
-            body = {**timing, "event": replace(publication, project=project).as_json()}
-            return Call(
-                replace(request, body=body, scope=get_publish_scope(project)),
-                build_parser(CreatedSchedule),
-                in_project=build if project is None else None,
-                publications=[publication],
+        def build(events: Sequence[Publication]) -> Call[CreatedSchedule]:
+            body, scope = (
+                {**timing, "event": events[0].as_json()},
+                get_publish_scope(events[0].project),
             )
+            return Call(replace(request, body=body, scope=scope), build_parser(CreatedSchedule))
 
-        return build(publication.project)
+        return with_default_project(build, [with_default_type(to_publication(event))])
 
-    def schedules(self, *, project: str | None = None) -> Call[tuple[Schedule, ...]]:
+    @endpoint
+    def list(self, *, project: str | None = None) -> Call[tuple[Schedule, ...]]:
         """Return the schedules that this client created, oldest first and without their events.
 
         Only an agent without the read scope needs `project`, here and in the methods below.
@@ -82,12 +88,14 @@ class ScheduleCalls(CallBuilder):
         call = list_all(build_get(SCHEDULES_PATH), "schedules", Schedule)
         return replace(with_publish_scope(call, project), accepts_read_scope=True)
 
-    def schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+    @endpoint
+    def get(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
         """Return a schedule with its event. Raises NotFound, also if another client created it."""
         call = Call(build_get(_schedule_path(schedule_id)), build_parser(Schedule))
         return replace(with_publish_scope(call, project), accepts_read_scope=True)
 
-    def update_schedule(
+    @endpoint
+    def update(
         self,
         schedule_id: str,
         *,
@@ -98,12 +106,12 @@ class ScheduleCalls(CallBuilder):
     ) -> Call[Schedule]:
         """Change the given parts of a schedule, and return it. A paused schedule stays paused.
 
-        The arguments and errors are those of `create_schedule`. `event` replaces the whole event.
+        The arguments and errors are those of `schedules.create`. `event` replaces the whole event.
         """
         timing = {"cron": cron, "timezone": timezone}
         if event is None:
             return _patch(schedule_id, project, **timing)
-        publication = to_publication(event)
+        publication = with_default_type(to_publication(event))
         if publication.project not in (None, project):  # A move needs the scopes of both projects.
             return _patch(schedule_id, None, **timing, event=publication.as_json())
 
@@ -120,17 +128,18 @@ class ScheduleCalls(CallBuilder):
 
         return build(project)
 
-    def pause_schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+    @endpoint
+    def pause(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
         """Stop a schedule from publishing until it is resumed."""
         return _patch(schedule_id, project, paused=True)
 
-    def resume_schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+    @endpoint
+    def resume(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
         """Resume a schedule with its next occurrence in the future, and clear `paused_reason`."""
         return _patch(schedule_id, project, paused=False)
 
-    def delete_schedule(
-        self, schedule_id: str, *, project: str | None = None
-    ) -> Call[DeletedSchedule]:
+    @endpoint
+    def delete(self, schedule_id: str, *, project: str | None = None) -> Call[DeletedSchedule]:
         """Delete a schedule. Its events stay in their inboxes. Raises NotFound."""
         deleted = DeletedSchedule(schedule_id=schedule_id)
         call = Call(
@@ -146,6 +155,5 @@ def _schedule_path(schedule_id: str) -> str:
 
 
 def _patch(schedule_id: str, project: str | None, **fields: Any) -> Call[Schedule]:
-    body = {name: value for name, value in fields.items() if value is not None}
-    request = Request(method="PATCH", path=_schedule_path(schedule_id), body=body)
+    request = Request(method="PATCH", path=_schedule_path(schedule_id), body=build_body(**fields))
     return with_publish_scope(Call(request, build_parser(Schedule)), project)

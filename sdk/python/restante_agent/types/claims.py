@@ -162,7 +162,7 @@ def _shorten(value: object, limit: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """One item of `Client.settle` or `Client.turn`: a claimed event and what to do with it."""
+    """One item of `Client.leases.settle` or `Client.leases.turn`: a claimed event and what to do with it."""
 
     event_id: str
     claim_generation: int
@@ -214,7 +214,7 @@ class RenewResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseAllResult:
-    """The response to `Client.release_all`. `released` is None if the server did not count."""
+    """The response to `Client.leases.release_all`. `released` is None if the server did not count."""
 
     released: int | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

@@ -117,7 +117,7 @@ class Event:
     schedule: ScheduleOccurrence | None = None
     """Set if a schedule published the event."""
     progress: Mapping[str, Any] | None = None
-    """The last progress that a renewal reported. Set in claims and in `Client.event`."""
+    """The last progress that a renewal reported. Set in claims and in `Client.events.get`."""
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     @property

@@ -151,7 +151,7 @@ class PublishResult:
         if name not in PublishedEvent.__dataclass_fields__:
             raise AttributeError(
                 f"A PublishResult has no attribute {name!r}. Read its event_id, and pass that to"
-                " client.receipt() to get the agent's result."
+                " client.receipts.get() to get the agent's result."
             )
         if len(self.events) != 1:
             raise AttributeError(

@@ -121,7 +121,7 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> N
     event, generation, run = delivery.event, delivery.generation, delivery.run
     settlement = Settlement(event.event_id, generation, ending := get_ending(action), run)
     if isinstance(action, Turn):
-        turn = await client.turn(
+        turn = await client.leases.turn(
             [settlement],
             memory=[write for write in action.memory if isinstance(write, MemoryWrite)],
             publish=action.publish,

@@ -522,7 +522,7 @@ class Worker:
             client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
             try:
                 await self._fetcher.recover_attempts(client)
-                await client.release_all(consumer=self._consumer)
+                await client.leases.release_all(consumer=self._consumer)
                 log.info("Released all leases consumer=%s", self._consumer)
             except RestanteError as error:
                 log.warning("Could not release the leases, so they will expire: %s", error)
@@ -675,7 +675,7 @@ class Fetcher:
         An event that is not in the journal counts as a failed attempt, so that an event that
         crashes its worker ends up in quarantine.
         """
-        for event in (await self._client.claims(consumer=self._consumer)).events:
+        for event in (await self._client.leases.list(consumer=self._consumer)).events:
             event_id, generation = event.event_id, event.claim_generation
             completed = self._journal.find(event_id)
             try:
@@ -695,14 +695,14 @@ class Fetcher:
                 bool(completed),
             )
         # This tells the server that the killed process will not resume its expired leases.
-        await self._client.release_all(consumer=self._consumer)
+        await self._client.leases.release_all(consumer=self._consumer)
 
     async def recover_attempts(self, client: AsyncApi) -> None:
         """Report the failed runs that had lost their leases, and get the other attempts back."""
         state, now = self._state, self._state.clock.monotonic()
         if self._pending_claim_id and now >= self._pending_since + self._config.lease_seconds:
             state.lapsed_claims.add(self._pending_claim_id)
-        resume = partial(client.resume, consumer=self._consumer)
+        resume = partial(client.leases.resume, consumer=self._consumer)
         for delivery, failure in list(state.late_failures.items()):
             claim_id, failed = delivery.claim_id, {delivery.event.event_id: failure}
             try:
@@ -741,7 +741,7 @@ class Fetcher:
             return
         self._head_fetched_at = now
         try:
-            stats = await self._client.stats()
+            stats = await self._client.inbox.stats()
         except InsufficientScope:  # The agent may claim but not read.
             return
         with self._state.changed:

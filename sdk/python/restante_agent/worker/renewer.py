@@ -171,7 +171,7 @@ class LeaseRenewer:
             sent_at = self._read_clock()
             held = state.leases.find_held(claim_id)
         try:
-            claim = await self.client.resume(
+            claim = await self.client.leases.resume(
                 claim_id,
                 {delivery.event.event_id: delivery.generation for delivery in held},
                 running=state.list_running(claim_id),
@@ -212,7 +212,9 @@ class LeaseRenewer:
             for item in batch
         ]
         try:
-            results = {result.event_id: result for result in await self.client.settle(renewals)}
+            results = {
+                result.event_id: result for result in await self.client.leases.settle(renewals)
+            }
         except CONTENT_ERRORS:  # Some event's progress is invalid. Renew singly to find it.
             for delivery in batch:
                 await self.renew(delivery)

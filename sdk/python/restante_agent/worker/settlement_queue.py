@@ -249,7 +249,7 @@ class Settler:
             await self._send_alone(batch[0])
             return
         try:
-            results = await self._client.settle(settlements)
+            results = await self._client.leases.settle(settlements)
         except RestanteError as error:
             self.on_error(batch, error)
         else:

@@ -124,7 +124,7 @@ class ResultHandler:
         """
         if len(_json.dumps(ack.result)) > MIN_PAYLOAD_LIMIT_BYTES:
             with suppress(TurnConflict):
-                self.client.turn([Settlement(_UNKNOWN_EVENT_ID, 1, ack)], projects=[project])
+                self.client.leases.turn([Settlement(_UNKNOWN_EVENT_ID, 1, ack)], projects=[project])
 
 
 @contextmanager

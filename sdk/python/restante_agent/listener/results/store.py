@@ -69,7 +69,7 @@ class ResultStore:
 
     def _has_ended(self, event_id: str) -> bool:
         try:
-            status = self._client.event(event_id).status
+            status = self._client.events.get(event_id).status
         except NotFound:
             return True
         if status in ("cancelled", "expired"):
