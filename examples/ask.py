@@ -15,7 +15,7 @@ parser.add_argument("question")
 payload = {"text": parser.parse_args().question}
 
 print("Waiting for the agent.")
-with Client.from_environment() as client:
+with Client() as client:
     try:
         answer = client.ask("demo-agent", payload, type="question", timeout=None)
     except AskFailed as error:

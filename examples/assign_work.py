@@ -12,7 +12,7 @@ from restante_agent import Client
 
 task = {"text": "Good morning", "language": "fr"}
 
-with Client.from_environment() as client:
+with Client() as client:
     assignment = client.assignments.create(task, capability="translate", deadline_seconds=300)
     print("Routing:", assignment.routing[0].reason)
     print("Result:", repr(client.wait_for_result(assignment.assignment_id, timeout=300)))

@@ -56,4 +56,4 @@ def handle(delivery):
 
 
 if __name__ == "__main__":
-    Agent(Client.from_environment(), handle, concurrency=4, outage_errors=OUTAGE_ERRORS).run()
+    Agent(Client(), handle, concurrency=4, outage_errors=OUTAGE_ERRORS).run()

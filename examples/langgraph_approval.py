@@ -37,7 +37,7 @@ builder.add_sequence([ask_for_approval, pay])
 builder.add_edge(START, "ask_for_approval")
 connection = sqlite3.connect("instance/approvals.db", check_same_thread=False)
 graph = builder.compile(checkpointer=SqliteSaver(connection))
-client = Client.from_environment()
+client = Client()
 
 
 def read_decision(answer):

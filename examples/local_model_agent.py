@@ -36,4 +36,4 @@ def handle(delivery):
 
 
 if __name__ == "__main__":
-    Agent(Client.from_environment(), handle, outage_errors=OUTAGE_ERRORS).run()
+    Agent(Client(), handle, outage_errors=OUTAGE_ERRORS).run()

@@ -53,7 +53,7 @@ async def handle(delivery):
 
 
 async def main():
-    async with AsyncClient.from_environment() as client:
+    async with AsyncClient() as client:
         worker = AsyncAgent(client, handle, concurrency=4, outage_errors=OUTAGE_ERRORS)
         await worker.run(handle_signals=True)
 

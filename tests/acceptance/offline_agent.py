@@ -45,7 +45,7 @@ class OfflineAgent:
     def __post_init__(self) -> None:
         (self.folder / idempotent_handler.EFFECTS).mkdir(parents=True)
         who = self.member.client_id, self.member.client_secret
-        self.client = Client(self.url, *who, retry=RETRY)
+        self.client = Client(self.url, *who, max_retries=RETRY)
 
     @property
     def log(self) -> Path:

@@ -49,7 +49,7 @@ def handle(delivery):
     return {"ok": True}
 
 
-Agent(Client.from_environment(), handle).run()
+Agent(Client(), handle).run()
 """
 
 

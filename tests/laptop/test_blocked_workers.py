@@ -28,7 +28,7 @@ def handle(delivery):
         delivery.wait_stopped()
     raise ValueError("always")
 
-Agent(Client.from_environment(), handle, lease_seconds=2).run()
+Agent(Client(), handle, lease_seconds=2).run()
 """
 TASKS = """
 import asyncio, os
@@ -39,7 +39,7 @@ async def handle(delivery):
         %s
     raise ValueError("always")
 
-asyncio.run(AsyncAgent(AsyncClient.from_environment(), handle, lease_seconds=2).run())
+asyncio.run(AsyncAgent(AsyncClient(), handle, lease_seconds=2).run())
 """
 JAVASCRIPT = """
 import { spawnSync } from "node:child_process";

@@ -24,7 +24,7 @@ def handle(delivery):
         delivery.raise_if_stopped()
     return {RESULT!r}
 
-Agent(Client.from_environment(), handle).run()
+Agent(Client(), handle).run()
 """
 JAVASCRIPT = f"""
 import {{ appendFileSync, existsSync, readFileSync }} from "node:fs";

@@ -28,7 +28,7 @@ STRAY_FILE = re.compile(
 )
 PYTHON_AGENT = """
 from restante_agent import Agent, Client, Publication
-client = Client.from_environment()
+client = Client()
 (event,) = client.publish(Publication(recipients=["bob"], type="t", payload={"n": 1})).events
 Agent(client, lambda delivery: {"n": delivery.event.payload["n"] + 1}).run(until_empty=True)
 print(client.receipts.get(event.event_id).result["n"])

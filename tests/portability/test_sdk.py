@@ -50,8 +50,8 @@ import asyncio, signal, threading
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Publication
 async def handle(delivery):
     signal.raise_signal(signal.SIGINT)
-client = Client.from_environment()
-asyncio.run(AsyncAgent(AsyncClient.from_environment(), handle).run(handle_signals=True))
+client = Client()
+asyncio.run(AsyncAgent(AsyncClient(), handle).run(handle_signals=True))
 client.publish(Publication(recipients=[client.agent_id], project="demo", payload={"type": "a"}))
 def wait_for_stop(delivery):
     stopped = threading.Event()

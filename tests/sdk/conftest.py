@@ -8,10 +8,10 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import httpx2
 import pytest
 
 from restante_agent import Client
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.worker import backoff, lease_table, prefetch, settlement_queue
 from tests.sdk.agents.list import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
@@ -57,10 +57,10 @@ def client(inbox: FakeInbox, clock: ManualClock) -> Client:
 
 def make_client(inbox: FakeInbox, clock: ManualClock, **options: Any) -> Client:
     settings = {
-        "transport": transport_for(inbox),
-        "random": Random(7),
-        "monotonic": clock.monotonic,
-        "sleep": clock.sleep,
+        "http_client": httpx2.Client(transport=transport_for(inbox)),
+        "_random": Random(7),
+        "_monotonic": clock.monotonic,
+        "_sleep": clock.sleep,
         **options,
     }
     return Client(BASE, AGENT, SECRET, **settings)
@@ -141,7 +141,7 @@ def make_fetcher(
     inbox: FakeInbox, clock: ManualClock, tmp_path: Path
 ) -> Iterator[Callable[..., ManualFetcher]]:
     created: list[ManualFetcher] = []
-    client = make_client(inbox, clock, retry=NO_RETRY)
+    client = make_client(inbox, clock, max_retries=0)
 
     def create(**options: Any) -> ManualFetcher:
         created.append(ManualFetcher(client, clock, tmp_path, **options))

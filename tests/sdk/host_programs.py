@@ -45,7 +45,7 @@ def expect_exit(child: BaseProcess, code: int = 0) -> None:
 
 
 def connect_and_publish() -> Client:
-    client = Client.from_environment()
+    client = Client()
     client.publish(Publication(recipients=[client.agent_id], payload={"type": "note"}))
     return client
 
@@ -55,7 +55,7 @@ def forked_children_get_their_own_responses() -> None:
         with client:
             assert {client.memory.get("demo", f"key{number}").value for _ in range(40)} == {number}
 
-    client = Client.from_environment()
+    client = Client()
     for number in range(4):
         client.memory.put("demo", f"key{number}", number)
     for child in [fork(partial(read, number)) for number in range(4)]:
@@ -75,7 +75,10 @@ def fork_during_a_token_refresh_blocks_nobody() -> None:
         client.inbox.stats()
         assert login.try_lock()
 
-    client, done = Client(login.base_url, login=login, sleep=wait_for_lock, sign=True), FORK.Event()
+    client, done = (
+        Client(login.base_url, _login=login, _sleep=wait_for_lock, sign=True),
+        FORK.Event(),
+    )
     assert login.try_lock()
     with client, ThreadPoolExecutor() as pool:
         call = pool.submit(client.inbox.stats)
@@ -94,7 +97,7 @@ def forked_children_share_one_signing_key() -> None:
         client.inbox.stats()
         keys.put(client.session.shared.signing.issued_key)
 
-    client, barrier, keys = Client.from_environment(sign=True), FORK.Barrier(6), FORK.SimpleQueue()
+    client, barrier, keys = Client(sign=True), FORK.Barrier(6), FORK.SimpleQueue()
     for child in [fork(sign) for _ in range(6)]:
         expect_exit(child)
     assert len({keys.get().key_id for _ in range(6)}) == 1
@@ -141,13 +144,13 @@ def async_client_serves_several_event_loops() -> None:
         client.forget_tokens()
         await asyncio.gather(client.inbox.stats(), client.inbox.stats())
 
-    client = AsyncClient.from_environment()
+    client = AsyncClient()
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(asyncio.run, [call() for _ in range(6)]))
 
 
 def login_is_refreshed_at_exit() -> None:
-    client = Client.from_environment(sign=True)  # A new signing key needs a new token.
+    client = Client(sign=True)  # A new signing key needs a new token.
     atexit.register(client.close)
     atexit.register(client.inbox.stats)
 
@@ -197,7 +200,7 @@ def async_agents_share_signals_with_their_host() -> None:
             await asyncio.gather(seen.acquire(), seen.acquire())
 
     connect_and_publish().close()
-    client = AsyncClient.from_environment()
+    client = AsyncClient()
     asyncio.run(serve())
 
 
@@ -206,7 +209,7 @@ def async_agent_is_stopped_from_another_thread() -> None:
         handled.set()
 
     connect_and_publish().close()
-    agent, handled = AsyncAgent(AsyncClient.from_environment(), handle), Event()
+    agent, handled = AsyncAgent(AsyncClient(), handle), Event()
     with ThreadPoolExecutor() as pool:
         run = pool.submit(asyncio.run, agent.run(handle_signals=True))
         handled.wait(20)

@@ -16,7 +16,7 @@ from tests.sdk.fake_server import ConnectionBroken
 
 def make_reader(inbox: FakeInbox, clock: ManualClock, path: Path, **options: Any) -> Reader:
     client = make_client(inbox, clock)
-    return Reader(client, state_dir=path, limit=3, sleep=clock.sleep, **options)
+    return Reader(client, state_dir=path, limit=3, _sleep=clock.sleep, **options)
 
 
 def numbers(reader: Reader) -> list[int]:

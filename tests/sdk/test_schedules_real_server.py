@@ -38,7 +38,9 @@ class LosingTransport(httpx2.HTTPTransport):
 def test_client_manages_a_schedule_although_responses_are_lost(real_server: Server) -> None:
     account, transport = real_server.agent(), LosingTransport()
     event = Publication(recipients=account.client_id, payload={"type": "tick"})
-    with account.client(transport=transport, sleep=lambda _: None) as client:
+    with account.client(
+        http_client=httpx2.Client(transport=transport), _sleep=lambda _: None
+    ) as client:
         created = client.schedules.create(
             "leap", CRON, event, timezone="Asia/Tokyo", coalesce=False
         )

@@ -45,13 +45,13 @@ async def handle(delivery):
     await anyio.sleep(get_pause(delivery.event))
 
 async def main():
-    async with AsyncClient.from_environment() as client:
+    async with AsyncClient() as client:
         await AsyncAgent(client, handle, stream=False).run(until_empty=True)
 
 if sys.argv[1] == "async":
     anyio.run(main)
 else:
-    client = Client.from_environment()
+    client = Client()
     agent = Agent(client, lambda d: time.sleep(get_pause(d.event)), stream=False)
     agent.run(until_empty=True)
 """

@@ -26,7 +26,7 @@ from restante.models.members import LinkPurpose, Role
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante_agent import NO_RETRY, Client, Publication
+from restante_agent import Client, Publication
 from testkit.processes import Process
 from testkit.serving import RESTANTE, ROOT
 from testkit.waiting import wait_until
@@ -176,7 +176,7 @@ class Installation:
         }
         sender = self.agents["sender"]
         self.sdk = stack.enter_context(
-            Client(self.url, sender.id, sender.secret, retry=NO_RETRY, read_seconds=60, sign=False)
+            Client(self.url, sender.id, sender.secret, max_retries=0, timeout=60, sign=False)
         )
         self.console = self.sign_in()
         stack.callback(self.console.client.close)

@@ -33,7 +33,7 @@ def handle(client: Client, delivery: Delivery) -> object:
 
 def main() -> None:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    with Client.from_environment(sign=True) as client:
+    with Client(sign=True) as client:
         Agent(client, partial(handle, client), concurrency=4, lease_seconds=30).run()
 
 

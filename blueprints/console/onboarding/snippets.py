@@ -72,7 +72,7 @@ def handle(delivery):
     return {"ok": True}  # Returning acknowledges the event, with this result.
 
 
-Agent(Client.from_environment(), handle).run()"""
+Agent(Client(), handle).run()"""
 _JAVASCRIPT_AGENT = """\
 import { Agent, Client } from "restante-agent";
 

@@ -80,8 +80,7 @@ class ConnectionSettings:
 
     def _get_credentials(self) -> dict[str, Any]:
         if not self.has_secret:
-            login = self.find_login()
-            return {"base_url": login.base_url, "login": login}
+            return {"base_url": self.url or "", "client_id": self.client_id or None}
         url = self.require_url()
         if not self.client_id:
             raise ConfigurationError(
@@ -96,5 +95,12 @@ class ConnectionSettings:
         client_id = self.client_id
         if not client_id.startswith(("agt_", "svc_")):
             logins = list_logins(validate_base_url(url), client_id, base=self.state_dir)
-            client_id = named.agent_id if (named := choose_login(logins)) else client_id
+            if (named := choose_login(logins)) is None:
+                raise ConfigurationError(
+                    "A client secret is set, so --agent or RESTANTE_CLIENT_ID must be the ID (agt_… or"
+                    " svc_…) that it belongs to. A name needs a login, and this machine has none with"
+                    " that name. To use one, run `unset RESTANTE_CLIENT_SECRET`, omit"
+                    " --client-secret-file, and run `restante-agent login --agent NAME`."
+                )
+            client_id = named.agent_id
         return {"base_url": url, "client_id": client_id, "client_secret": secret}

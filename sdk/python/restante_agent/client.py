@@ -11,14 +11,13 @@ import copy
 import os
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
 from random import Random
-from threading import Lock
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, cast
 
 import anyio
 import httpx2
@@ -27,7 +26,6 @@ from restante_agent._internal import clock
 from restante_agent._internal.checks import call_with_usage
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import (
-    NO_RETRY,
     Authorize,
     Exchange,
     Pause,
@@ -46,7 +44,7 @@ from restante_agent.auth.signing import SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.errors import ConfigurationError, RestanteError
-from restante_agent.protocol.network import find_route
+from restante_agent.protocol.network import Route, find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (
     AsyncNotificationStream,
@@ -70,6 +68,7 @@ from restante_agent.types.stream import Frame
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Http = TypeVar("Http")
 
 
 def _blocking_wait(
@@ -77,7 +76,7 @@ def _blocking_wait(
 ) -> Callable[Concatenate[Any, P], T]:
     @wraps(show_result_type(start))
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        client = self.with_options(retry=NO_RETRY)
+        client = self.with_options(max_retries=0)
         exchange = call_with_usage(start, client.session, *args, **kwargs)
         with get_handler_context().waiting():
             return client._run(exchange)  # noqa: SLF001 - this is a method of the client
@@ -90,7 +89,7 @@ def _async_wait(
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     @wraps(show_result_type(start))
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        client = self.with_options(retry=NO_RETRY)
+        client = self.with_options(max_retries=0)
         exchange = call_with_usage(start, client.session, *args, **kwargs)
         with get_handler_context().waiting():
             return await client._run(exchange)  # noqa: SLF001 - this is a method of the client
@@ -101,25 +100,6 @@ def _async_wait(
 def _resume(exchange: Exchange[T], reply: Reply | RestanteError) -> Send | Pause | Authorize | Sign:
     """Return the next step. A step's error is raised inside the exchange, which may retry it."""
     return exchange.throw(reply) if isinstance(reply, RestanteError) else exchange.send(reply)
-
-
-class _Resources:
-    """The connections and locks of a `Client` in one process."""
-
-    def __init__(self, open_transport: Callable[[], Transport]) -> None:
-        self.transport = open_transport()
-        self.token_lock, self.key_lock = Lock(), Lock()
-
-
-class _AsyncResources:
-    """The connections and locks of an `AsyncClient` in one event loop."""
-
-    def __init__(self, open_transport: Callable[[], AsyncTransport]) -> None:
-        self.transport = open_transport()
-        self.token_lock, self.key_lock = anyio.Lock(), anyio.Lock()
-
-    async def aclose(self) -> None:
-        await self.transport.aclose()
 
 
 class _BaseClient(Api[Mode]):
@@ -136,26 +116,16 @@ class _BaseClient(Api[Mode]):
         session = replace(self.session, read_seconds=silence_seconds)
         return session.exchange(replace(request, headers=headers, stream=True))
 
-    @classmethod
-    def from_environment(cls, **options: Any) -> Self:
-        """Create a client from RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET.
-
-        Without a secret, it uses the login that `restante-agent login` saved. `options` are passed
-        to the constructor.
-
-        Raises:
-            ConfigurationError: A variable is missing, or not exactly one saved login matches.
-
-        """
-        return cls(**{**read_environment(state_dir=options.get("state_dir")), **options})
-
     def with_options(
-        self, *, retry: RetryPolicy | None = None, read_seconds: float | None = None
+        self, *, timeout: float | None = None, max_retries: int | RetryPolicy | None = None
     ) -> Self:
-        """Return a copy with another retry policy or read timeout. It shares connections and tokens."""
+        """Return a copy with another timeout or retry limit. It shares connections and tokens."""
         client, session = copy.copy(self), self.session
-        read_seconds = session.read_seconds if read_seconds is None else read_seconds
-        client.session = replace(session, retry=retry or session.retry, read_seconds=read_seconds)
+        client.session = replace(
+            session,
+            retry=session.retry if max_retries is None else _to_retry_policy(max_retries),
+            read_seconds=session.read_seconds if timeout is None else timeout,
+        )
         return client
 
     @property
@@ -173,73 +143,116 @@ class _BaseClient(Api[Mode]):
         self.session.shared.tokens.clear()
 
 
-class Client(_BaseClient[Blocking]):
+class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
+    def __init__(
+        self,
+        base_url: str | None = None,
+        client_id: str | None = None,
+        client_secret: str | None = None,
+        *,
+        timeout: float = 15.0,
+        max_retries: int | RetryPolicy = 5,
+        http_client: Http | None = None,
+        scope: str | None = None,
+        agent_id: str | None = None,
+        sign: bool | SigningKey | None = None,
+        state_dir: Path | None = None,
+        proxy: str | None = None,
+        ca_file: Path | str | None = None,
+        _login: SavedLogin | None = None,
+        _random: Random | None = None,
+        _monotonic: Callable[[], float] = clock.elapsed_seconds,
+        _wall: Callable[[], float] = time.time,
+        _sleep: Callable[[float], Any] | None = None,
+    ) -> None:
+        if http_client is not None and (proxy is not None or ca_file):
+            raise ConfigurationError("Set the proxy and the CA in your http_client, or omit it.")
+        if base_url is None:
+            base_url = os.environ.get("RESTANTE_URL")
+        own_id = os.environ.get("RESTANTE_CLIENT_ID") or None
+        if client_secret is None and (own_id is None or client_id in (None, own_id)):
+            client_secret = os.environ.get("RESTANTE_CLIENT_SECRET") or None
+        client_id = own_id if client_id is None else client_id
+        credentials: ClientCredentials | LoginCredentials
+        if client_secret is None:
+            login = _login or find_login(base_url, client_id, base=state_dir)
+            if scope is not None:
+                raise ConfigurationError("A saved login has its own scopes. Omit scope.")
+            base_url, ca_file = login.base_url, ca_file or login.ca_file
+            credentials = LoginCredentials(login, _monotonic, _wall)
+        else:
+            base_url = _require(base_url, "base_url", "RESTANTE_URL")
+            client_id = _require(client_id, "client_id", "RESTANTE_CLIENT_ID")
+            client_secret = _require(client_secret, "client_secret", "RESTANTE_CLIENT_SECRET")
+            credentials = ClientCredentials(client_id, client_secret, scope)
+        if agent_id is None and credentials.principal_id.startswith("agt_"):
+            agent_id = credentials.principal_id
+        signing = SigningState(True, sign) if isinstance(sign, SigningKey) else SigningState(sign)
+        self.session = ApiSession(
+            base_url=validate_base_url(base_url),
+            credentials=credentials,
+            agent_id=agent_id,
+            retry=_to_retry_policy(max_retries),
+            read_seconds=timeout,
+            random=_random or Jitter(),
+            monotonic=_monotonic,
+            shared=SharedState(signing),
+        )
+        self._key_file = _open_key_file(self.session, state_dir)
+        self._monotonic, self._wall, self._sleep = _monotonic, _wall, _sleep
+        self._prepare_transport(http_client, find_route(self.session.base_url, proxy, ca_file))
+
+    @abstractmethod
+    def _prepare_transport(self, http: Http | None, route: Route) -> None:
+        """Arrange for each process or event loop to open its own connections on first use."""
+
+
+class Client(_HttpClient[Blocking, httpx2.Client]):
     """A thread-safe API client that fetches tokens, signs requests and retries automatically.
 
-    >>> client = Client("https://inbox.example", "agt_...", "secret")
-    >>> claim = client.claim(limit=1)
+    >>> client = Client()
+    >>> sent = client.publish("reviewer", {"text": "Hello"})
+    >>> client.receipts.get(sent.event_id).status
+
+    The main methods are `publish`, `ask`, `claim`, `ack`, `release`, `reject` and `renew`. The others
+    belong to resources, as in ``client.schedules.create`` and ``client.memory.put``.
 
     Every call raises a subclass of `RestanteError` if it still fails after its retries. A forked or
     unpickled client opens its own connections.
 
     Args:
-        base_url: The server's origin. It must use https, except on loopback.
-        client_id: The ID of an agent or a service.
-        client_secret: Its secret.
-        login: A saved login from `find_login`, instead of an ID and a secret.
+        base_url: The server's origin. It must use https, except on loopback. The default is
+            RESTANTE_URL, or the server of the saved login.
+        client_id: The ID of an agent or a service, or the name of an agent that has a saved login.
+            The default is RESTANTE_CLIENT_ID.
+        client_secret: The default is RESTANTE_CLIENT_SECRET, unless RESTANTE_CLIENT_ID names another
+            client. Without a secret, the client uses the login that `restante-agent login` saved.
+        timeout: The seconds to wait for a response, in addition to the wait of a long poll.
+            Connecting has its own limit of 5 seconds.
+        max_retries: How often a call is retried, within 60 seconds of waiting. To change the waits,
+            pass a `restante_agent.types.RetryPolicy`.
+        http_client: An `httpx2.Client` that replaces the client's own connections, `proxy` and
+            `ca_file`. Its timeout, authentication and redirects are not used. You close it, and
+            must not share it between processes.
         scope: Space-separated scopes for every token. By default, each call gets what it needs.
         agent_id: The inbox to use. It defaults to `client_id` for an agent.
         sign: Whether to sign requests (RFC 9421), or a key to sign them with. None starts signing
             when the server requires it.
-        state_dir: Where to save issued signing keys. The default is the user's state directory.
-        retry: The retry policy for each call.
-        read_seconds: The read timeout, in addition to the wait of a long poll.
+        state_dir: The directory for logins and signing keys. The default is the user's state directory.
         proxy: The URL of a proxy, or "" to connect directly. By default, HTTPS_PROXY and NO_PROXY
             apply. Loopback is always reached directly.
         ca_file: A PEM file of CA certificates to trust, besides the system's and RESTANTE_CA_FILE.
-            The default is the file that was saved with `login`.
-        transport: Replaces the network in tests.
-        random: Replaces the source of jitter in tests.
-        monotonic: Replaces the monotonic clock in tests.
-        wall: Replaces the wall clock in tests.
-        sleep: Replaces the wait between retries in tests.
+            The default is the file that was saved with the login.
 
     Raises:
-        ConfigurationError: The URL, the credentials, the proxy or a CA file is invalid.
+        ConfigurationError: An option is invalid, or there is no secret and not exactly one login.
+        LoginExpired: The saved login has expired or was revoked.
 
     """
 
-    def __init__(
-        self,
-        base_url: str,
-        client_id: str = "",
-        client_secret: str = "",
-        *,
-        login: SavedLogin | None = None,
-        scope: str | None = None,
-        agent_id: str | None = None,
-        sign: bool | SigningKey | None = None,
-        state_dir: Path | None = None,
-        retry: RetryPolicy | None = None,
-        read_seconds: float = 15.0,
-        proxy: str | None = None,
-        ca_file: Path | str | None = None,
-        transport: httpx2.BaseTransport | None = None,
-        random: Random | None = None,
-        monotonic: Callable[[], float] = clock.elapsed_seconds,
-        wall: Callable[[], float] = time.time,
-        sleep: Callable[[float], None] = clock.sleep,
-    ) -> None:
-        credentials = _build_credentials(client_id, client_secret, scope, login, monotonic, wall)
-        self.session = _build_session(
-            base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
-        )
-        ca_file = ca_file or (login.ca_file if login else None)
-        route = find_route(self.session.base_url, proxy, ca_file)
-        open_transport = partial(Transport, transport, monotonic, route=route)
-        self._resources = ProcessLocal(partial(_Resources, open_transport))
-        self._key_file = _open_key_file(self.session, state_dir)
-        self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
+    def _prepare_transport(self, http: httpx2.Client | None, route: Route) -> None:
+        _check_http_client(http, httpx2.Client)
+        self._transport = ProcessLocal(partial(Transport, http, self._monotonic, route=route))
 
     ask = _blocking_wait(ask)
     wait_for_result = _blocking_wait(wait_for_result)
@@ -266,7 +279,7 @@ class Client(_BaseClient[Blocking]):
 
     def close(self) -> None:
         """Close this process's connections."""
-        self._resources.get().transport.close()
+        self._transport.get().close()
 
     def __enter__(self) -> Self:
         return self
@@ -285,9 +298,9 @@ class Client(_BaseClient[Blocking]):
                     return result
                 match step:
                     case Send():
-                        reply = self._resources.get().transport.send(step, streams)
+                        reply = self._transport.get().send(step, streams)
                     case Pause():
-                        self._sleep(step.seconds)
+                        (self._sleep or clock.sleep)(step.seconds)
                         reply = None
                     case Authorize() | Sign():
                         reply = self._get_credential(step)
@@ -303,7 +316,7 @@ class Client(_BaseClient[Blocking]):
     def _get_token(self, step: Authorize) -> str:
         if token := self.session.get_cached_token(step, self._monotonic()):
             return token
-        with self._resources.get().token_lock:
+        with self._transport.get().token_lock:
             if token := self.session.get_cached_token(step, self._monotonic()):
                 return token
             return self._run(self.session.fetch_token(step.scope, step.rejected)).value
@@ -312,7 +325,7 @@ class Client(_BaseClient[Blocking]):
         now = self._wall()
         if signer := self.session.shared.signing.get_signer(now, step.rejected):
             return signer
-        with self._resources.get().key_lock:
+        with self._transport.get().key_lock:
             return self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
 
 
@@ -339,42 +352,19 @@ class AsyncApi(_BaseClient[Async], ABC):
         """Open the notification stream."""
 
 
-class AsyncClient(AsyncApi):
-    """An async API client with the same arguments and methods as `Client`, for any event loop."""
+class AsyncClient(AsyncApi, _HttpClient[Async, httpx2.AsyncClient]):
+    """An async API client with the arguments, methods and errors of `Client`, for any event loop.
 
-    def __init__(
-        self,
-        base_url: str,
-        client_id: str = "",
-        client_secret: str = "",
-        *,
-        login: SavedLogin | None = None,
-        scope: str | None = None,
-        agent_id: str | None = None,
-        sign: bool | SigningKey | None = None,
-        state_dir: Path | None = None,
-        retry: RetryPolicy | None = None,
-        read_seconds: float = 15.0,
-        proxy: str | None = None,
-        ca_file: Path | str | None = None,
-        transport: httpx2.AsyncBaseTransport | None = None,
-        random: Random | None = None,
-        monotonic: Callable[[], float] = clock.elapsed_seconds,
-        wall: Callable[[], float] = time.time,
-        sleep: Callable[[float], Awaitable[None]] = clock.sleep_async,
-    ) -> None:
-        credentials = _build_credentials(client_id, client_secret, scope, login, monotonic, wall)
-        self.session = _build_session(
-            base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
-        )
-        ca_file = ca_file or (login.ca_file if login else None)
-        route = find_route(self.session.base_url, proxy, ca_file)
-        open_transport = partial(AsyncTransport, transport, monotonic, route=route)
-        self._resources = LoopLocal(
-            partial(_AsyncResources, open_transport), _AsyncResources.aclose
-        )
-        self._key_file = _open_key_file(self.session, state_dir)
-        self._monotonic, self._wall, self._sleep = monotonic, wall, sleep
+    >>> async with AsyncClient() as client:
+    ...     await client.publish("reviewer", {"text": "Hello"})
+
+    Its `http_client` is an `httpx2.AsyncClient`.
+    """
+
+    def _prepare_transport(self, http: httpx2.AsyncClient | None, route: Route) -> None:
+        _check_http_client(http, httpx2.AsyncClient)
+        create = partial(AsyncTransport, http, self._monotonic, route=route)
+        self._transport = LoopLocal(create, AsyncTransport.aclose)
 
     ask = _async_wait(ask)
     wait_for_result = _async_wait(wait_for_result)
@@ -399,7 +389,7 @@ class AsyncClient(AsyncApi):
 
     async def aclose(self) -> None:
         """Close this event loop's connections."""
-        await (await self._resources.get()).aclose()
+        await (await self._transport.get()).aclose()
 
     async def __aenter__(self) -> Self:
         return self
@@ -418,9 +408,9 @@ class AsyncClient(AsyncApi):
                     return result
                 match step:
                     case Send():
-                        reply = await (await self._resources.get()).transport.send(step, streams)
+                        reply = await (await self._transport.get()).send(step, streams)
                     case Pause():
-                        await self._sleep(step.seconds)
+                        await (self._sleep or clock.sleep_async)(step.seconds)
                         reply = None
                     case Authorize() | Sign():
                         reply = await self._get_credential(step)
@@ -436,7 +426,7 @@ class AsyncClient(AsyncApi):
     async def _get_token(self, step: Authorize) -> str:
         if token := self.session.get_cached_token(step, self._monotonic()):
             return token
-        async with (await self._resources.get()).token_lock:
+        async with (await self._transport.get()).token_lock:
             if token := self.session.get_cached_token(step, self._monotonic()):
                 return token
             return (await self._run(self.session.fetch_token(step.scope, step.rejected))).value
@@ -445,7 +435,7 @@ class AsyncClient(AsyncApi):
         now = self._wall()
         if signer := self.session.shared.signing.get_signer(now, step.rejected):
             return signer
-        async with (await self._resources.get()).key_lock:
+        async with (await self._transport.get()).key_lock:
             return await self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
 
 
@@ -455,10 +445,8 @@ class BlockingAdapter(AsyncApi):
     def __init__(self, client: Client) -> None:
         self._client, self.session = client, client.session
 
-    def with_options(
-        self, *, retry: RetryPolicy | None = None, read_seconds: float | None = None
-    ) -> Self:
-        return type(self)(self._client.with_options(retry=retry, read_seconds=read_seconds))
+    def with_options(self, **options: Any) -> Self:
+        return type(self)(self._client.with_options(**options))
 
     async def perform(self, call: Call[T]) -> T:
         return self._client.perform(call)
@@ -500,86 +488,30 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("The coroutine suspended, so it needs an event loop.")
 
 
-def read_environment(
-    environ: Mapping[str, str] | None = None, *, state_dir: Path | None = None
-) -> dict[str, Any]:
-    """Return a client's constructor arguments from the environment, or from a saved login.
-
-    Logins are looked up in `state_dir`, RESTANTE_STATE_DIR or the user's state directory.
-    """
-    environ = os.environ if environ is None else environ
-    url, client_id = environ.get("RESTANTE_URL", ""), environ.get("RESTANTE_CLIENT_ID", "")
-    if secret := environ.get("RESTANTE_CLIENT_SECRET"):
-        missing = [name for name in ("RESTANTE_URL", "RESTANTE_CLIENT_ID") if not environ.get(name)]
-        if missing:
-            raise ConfigurationError(
-                f"The environment has no {' or '.join(missing)}. Set RESTANTE_URL,"
-                " RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET. For the demo server, run"
-                " `source instance/demo-agent.env`."
-            )
-        return {"base_url": url, "client_id": client_id, "client_secret": secret}
-    if state_dir is None and environ.get("RESTANTE_STATE_DIR"):
-        state_dir = Path(environ["RESTANTE_STATE_DIR"])
-    login = find_login(url or None, client_id or None, base=state_dir, environ=environ)
-    return {"base_url": login.base_url, "login": login, "state_dir": state_dir}
-
-
-def _build_credentials(
-    client_id: str,
-    client_secret: str,
-    scope: str | None,
-    login: SavedLogin | None,
-    monotonic: Callable[[], float],
-    wall: Callable[[], float],
-) -> ClientCredentials | LoginCredentials:
-    if login is None:
-        if not client_id or not client_secret:
-            raise ConfigurationError("client_id and client_secret must not be empty.")
-        for name, value in (("ID", client_id), ("secret", client_secret)):
-            if not (value.isascii() and value.isprintable()):
-                raise ConfigurationError(
-                    f"The client {name} (RESTANTE_CLIENT_{name.upper()}) contains "
-                    "a line break or another invalid character. Copy it again."
-                )
-        return ClientCredentials(client_id, client_secret, scope)
-    if client_secret or scope is not None:
+def _require(value: str | None, name: str, variable: str) -> str:
+    if not value:
         raise ConfigurationError(
-            "The login argument cannot be combined with client_secret or scope. A saved login has "
-            "its own scopes."
+            f"{name} is missing or empty. Pass it, or set {variable}. For the demo server, run"
+            " `source instance/demo-agent.env`."
         )
-    return LoginCredentials(login, monotonic, wall)
+    if name != "base_url" and not (value.isascii() and value.isprintable()):
+        raise ConfigurationError(
+            f"{name} ({variable}) contains a line break or another invalid character. Copy it again."
+        )
+    return value
 
 
-def _build_session(
-    base_url: str,
-    credentials: ClientCredentials | LoginCredentials,
-    agent_id: str | None,
-    sign: bool | SigningKey | None,  # noqa: FBT001 - the constructor's keyword argument
-    retry: RetryPolicy | None,
-    read_seconds: float,
-    random: Random | None,
-    *,
-    monotonic: Callable[[], float],
-) -> ApiSession:
-    base_url = validate_base_url(base_url)
-    if isinstance(credentials, LoginCredentials) and credentials.store.base_url != base_url:
-        raise ConfigurationError(f"The login is for {credentials.store.base_url}, not {base_url}.")
-    if agent_id is None and credentials.principal_id.startswith("agt_"):
-        agent_id = credentials.principal_id
-    if isinstance(sign, SigningKey):
-        signing = SigningState(enabled=True, own_key=sign)
-    else:
-        signing = SigningState(enabled=sign)
-    return ApiSession(
-        base_url=base_url,
-        credentials=credentials,
-        agent_id=agent_id,
-        retry=retry or RetryPolicy(),
-        read_seconds=read_seconds,
-        random=random or Jitter(),
-        monotonic=monotonic,
-        shared=SharedState(signing),
-    )
+def _to_retry_policy(max_retries: object) -> RetryPolicy:
+    if isinstance(max_retries, RetryPolicy):
+        return max_retries
+    if not isinstance(max_retries, int) or max_retries < 0:
+        raise ConfigurationError(f"max_retries is {max_retries!r}. Pass an integer of at least 0.")
+    return RetryPolicy(attempts=max_retries + 1)
+
+
+def _check_http_client(http: object, kind: type) -> None:
+    if http is not None and not isinstance(http, kind):
+        raise ConfigurationError(f"http_client is {type(http)}. Pass an httpx2.{kind.__name__}.")
 
 
 def _open_key_file(session: ApiSession, state_dir: Path | None) -> SigningKeyFile | None:

@@ -51,8 +51,9 @@ class Reader:
         status: Read only events in this state.
         limit: The maximum number of events in a page.
         recovery: Called as ``recovery(error, state)`` after `CursorGone`, before reading continues.
-        random: Replaces the source of jitter in tests.
-        sleep: Replaces waiting in tests.
+
+    Raises:
+        ConfigurationError: The client is async or has no inbox, or the position cannot be saved.
 
     """
 
@@ -66,16 +67,16 @@ class Reader:
         status: str | None = None,
         limit: int = 100,
         recovery: Recovery | None = None,
-        random: Random | None = None,
-        sleep: Callable[[float], None] = clock.sleep,
+        _random: Random | None = None,
+        _sleep: Callable[[float], None] = clock.sleep,
     ) -> None:
         check_client(client, Client, "Reader")
         check_projects(projects)
         if recovery is not None:
             check_blocking_function(recovery, "recovery", "error", "state")
         self._client, self._projects, self._status = client, projects, status
-        self._limit, self._recovery, self._sleep = limit, recovery, sleep
-        self._random = random or Jitter()
+        self._limit, self._recovery, self._sleep = limit, recovery, _sleep
+        self._random = _random or Jitter()
         directory = state_directory(client.session.base_url, client.agent_id, state_dir)
         open_journal = partial(Journal, directory / f"{name}.sqlite3")
         with closing(open_journal()) as journal:  # A SQLite connection must not cross a fork.

@@ -197,7 +197,7 @@ def make_key_fetcher(
     route = find_route(base_url, proxy, ca_file)
 
     def fetch() -> dict[str, Any]:
-        with translate_errors(route), open_http(route, None) as http:
+        with translate_errors(route), open_http(route) as http:
             raw = http.get(url, headers=route.get_headers(url), timeout=5.0)
         response = Response(
             status=raw.status_code, headers=lowercase_headers(raw.headers), content=raw.content

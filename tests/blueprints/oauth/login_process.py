@@ -43,7 +43,7 @@ def main(url: str, agent_id: str, folder: str, how: str) -> None:
     now = [0.0]
     kind = KilledBeforeStore if how == "killed" else SavedLogin
     login = kind(url, agent_id, base=Path(folder))
-    with Client(url, login=login, monotonic=lambda: now[0], wall=lambda: now[0]) as client:
+    with Client(url, _login=login, _monotonic=lambda: now[0], _wall=lambda: now[0]) as client:
         _print_line("ready")
         for line in sys.stdin:
             now[0] = float(line)

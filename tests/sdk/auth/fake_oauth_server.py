@@ -178,11 +178,15 @@ class SharedLogin:
         return stored
 
     def options(self, **overrides: Any) -> dict[str, Any]:
-        clocks = {"monotonic": self.clock.monotonic, "wall": self.clock.monotonic}
-        return {"login": self.open_store(), "random": Random(7), **clocks, **overrides}
+        clocks = {"_monotonic": self.clock.monotonic, "_wall": self.clock.monotonic}
+        return {"_login": self.open_store(), "_random": Random(7), **clocks, **overrides}
 
     def client(self, **overrides: Any) -> Client:
-        settings = {"sleep": self.clock.sleep, "transport": self.server.transport(), **overrides}
+        settings = {
+            "_sleep": self.clock.sleep,
+            "http_client": httpx2.Client(transport=self.server.transport()),
+            **overrides,
+        }
         return Client(BASE, **self.options(**settings))
 
     @property

@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import httpx2
 import pytest
 
 from restante_agent import (
@@ -60,7 +61,7 @@ class Device:
         return bool(self.play(log_out(self.open_store(), random=Random(1), local=local)))
 
     def play(self, exchange: Any) -> Any:
-        sender = Transport(self.server.transport(), self.clock.monotonic)
+        sender = Transport(httpx2.Client(transport=self.server.transport()), self.clock.monotonic)
 
         def sleep(seconds: float) -> None:
             self.clock.sleep(seconds)

@@ -12,7 +12,6 @@ import pytest
 from click.testing import CliRunner
 
 from restante_agent import (
-    NO_RETRY,
     AsyncClient,
     Client,
     ConfigurationError,
@@ -82,7 +81,10 @@ def test_rejected_token_is_not_reused_from_the_store(
             return httpx2.Response(401, json={"type": "/problems/unauthenticated", "status": 401})
         return answer(request)
 
-    client, other = (shared.client(transport=httpx2.MockTransport(refuse)) for _ in range(2))
+    client, other = (
+        shared.client(http_client=httpx2.Client(transport=httpx2.MockTransport(refuse)))
+        for _ in range(2)
+    )
     assert client.perform(ECHO_TOKEN) == other.perform(ECHO_TOKEN) != stale
     assert shared.refreshes == 2
 
@@ -90,7 +92,7 @@ def test_rejected_token_is_not_reused_from_the_store(
 def test_another_process_repeats_a_lost_refresh_a_night_later(shared: SharedLogin) -> None:
     shared.server.next_faults = [reset_connection]
     with pytest.raises(Unreachable):
-        shared.client(retry=NO_RETRY).perform(ECHO_TOKEN)
+        shared.client(max_retries=0).perform(ECHO_TOKEN)
     shared.clock.now += 8 * 3600
     assert shared.client().perform(ECHO_TOKEN)
     assert (shared.tokens.refresh_token, shared.tokens.retry_key) == ("rstr_2", "")
@@ -111,9 +113,11 @@ def test_retry_key_stays_only_if_a_refresh_may_have_happened(
     if was_response_lost:
         shared.server.next_faults = [reset_connection]
         with pytest.raises(Unreachable):
-            shared.client(retry=NO_RETRY).perform(ECHO_TOKEN)
+            shared.client(max_retries=0).perform(ECHO_TOKEN)
     with pytest.raises((Unreachable, InvalidClient)):
-        shared.client(transport=httpx2.MockTransport(fail)).perform(ECHO_TOKEN)
+        shared.client(http_client=httpx2.Client(transport=httpx2.MockTransport(fail))).perform(
+            ECHO_TOKEN
+        )
     assert bool(shared.tokens.retry_key) == was_response_lost
     assert shared.client().perform(ECHO_TOKEN)
 
@@ -137,7 +141,7 @@ def test_sleep_does_not_end_the_wait_for_the_lock(shared: SharedLogin) -> None:
             holder.unlock()
         shared.clock.now += 8 * 3600
 
-    assert shared.client(sleep=sleep).perform(ECHO_TOKEN)
+    assert shared.client(_sleep=sleep).perform(ECHO_TOKEN)
 
 
 def test_lock_is_released_during_backoff(shared: SharedLogin) -> None:
@@ -152,7 +156,7 @@ def test_lock_is_released_during_backoff(shared: SharedLogin) -> None:
         store.unlock()
         shared.clock.slept.append(seconds)
 
-    shared.client(sleep=sleep).perform(ECHO_TOKEN)
+    shared.client(_sleep=sleep).perform(ECHO_TOKEN)
     assert free == [True]
     assert shared.clock.slept[0] >= 20
 
@@ -173,7 +177,7 @@ def test_errors_other_than_invalid_grant_keep_the_login(
 ) -> None:
     shared.server.next_faults = [reply] * 3
     with pytest.raises(error):
-        shared.client(retry=NO_RETRY).perform(ECHO_TOKEN)
+        shared.client(max_retries=0).perform(ECHO_TOKEN)
     assert shared.tokens.refresh_token == "rstr_1"
 
 
@@ -223,7 +227,9 @@ def test_invalid_grant_keeps_a_login_made_in_the_meantime(shared: SharedLogin) -
             shared.log_in()
         return reply
 
-    assert shared.client(transport=httpx2.MockTransport(late)).perform(ECHO_TOKEN)
+    assert shared.client(http_client=httpx2.Client(transport=httpx2.MockTransport(late))).perform(
+        ECHO_TOKEN
+    )
     assert [form["refresh_token"] for form in shared.server.requests] == ["rstr_1", "rstr_2"]
     assert shared.tokens.refresh_token == "rstr_3"
 
@@ -266,7 +272,7 @@ def test_errors_and_logs_contain_no_tokens(
 ) -> None:
     caplog.set_level(logging.DEBUG)
     shared.server.next_faults = [reset_connection]
-    client = shared.client(retry=NO_RETRY)
+    client = shared.client(max_retries=0)
     with pytest.raises(Unreachable) as lost:
         client.perform(ECHO_TOKEN)
     token = client.perform(ECHO_TOKEN)
@@ -281,9 +287,9 @@ def test_errors_and_logs_contain_no_tokens(
 
 def test_login_rejects_another_server_or_a_secret(shared: SharedLogin) -> None:
     with pytest.raises(ConfigurationError, match=r"other\.example"):
-        Client("https://other.example", login=shared.open_store())
+        Client("https://other.example", _login=shared.open_store())
     with pytest.raises(ConfigurationError, match="client_secret"):
-        Client(BASE, AGENT, "secret", login=shared.open_store())
+        Client(BASE, AGENT, "secret", _login=shared.open_store())
 
 
 def test_from_environment_prefers_a_secret_to_a_login(
@@ -298,12 +304,12 @@ def test_from_environment_prefers_a_secret_to_a_login(
         assert isinstance(client.session.credentials, LoginCredentials)
     monkeypatch.setenv("RESTANTE_CLIENT_ID", "agt_other")
     with pytest.raises(ConfigurationError, match="No credentials were found for agt_other"):
-        Client.from_environment()
+        Client()
     monkeypatch.setenv("RESTANTE_CLIENT_SECRET", "s")
     with pytest.raises(ConfigurationError, match="has no RESTANTE_URL"):
-        Client.from_environment()
+        Client()
     monkeypatch.setenv("RESTANTE_URL", BASE)
-    assert isinstance(Client.from_environment().session.credentials, ClientCredentials)
+    assert isinstance(Client().session.credentials, ClientCredentials)
 
 
 def test_async_client_shares_the_login(shared: SharedLogin) -> None:
@@ -311,7 +317,9 @@ def test_async_client_shares_the_login(shared: SharedLogin) -> None:
     seen: list[str] = []
 
     async def main() -> None:
-        options = shared.options(transport=shared.server.transport())
+        options = shared.options(
+            http_client=httpx2.AsyncClient(transport=shared.server.transport())
+        )
         async with AsyncClient(BASE, **options) as client:
             seen.append(await client.perform(ECHO_TOKEN))
             shared.clock.now += 541
@@ -332,7 +340,9 @@ def test_cancelled_refresh_keeps_the_login(shared: SharedLogin) -> None:
         return response
 
     async def main() -> None:
-        options = shared.options(transport=httpx2.MockTransport(slow))
+        options = shared.options(
+            http_client=httpx2.AsyncClient(transport=httpx2.MockTransport(slow))
+        )
         async with AsyncClient(BASE, **options) as client:
             with anyio.CancelScope() as scope:
                 scopes.append(scope)

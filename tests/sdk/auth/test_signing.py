@@ -118,12 +118,12 @@ def open_client(server: FakeSigningServer, tmp_path: Path) -> Callable[..., Clie
     def make(*, client_id: str = AGENT, **options: Any) -> Client:
         arguments = {
             "state_dir": tmp_path,
-            "wall": WallClock(server.now),
-            "sleep": lambda _: None,
-            "transport": server.transport(),
+            "_wall": WallClock(server.now),
+            "_sleep": lambda _: None,
+            "http_client": httpx2.Client(transport=server.transport()),
             **options,
         }
-        return Client(ORIGIN, client_id, "secret", random=Random(1), **arguments)
+        return Client(ORIGIN, client_id, "secret", _random=Random(1), **arguments)
 
     return make
 
@@ -150,9 +150,9 @@ def test_concurrent_async_requests_create_one_key(
                 ORIGIN,
                 AGENT,
                 "secret",
-                transport=server.transport(),
+                http_client=httpx2.AsyncClient(transport=server.transport()),
                 state_dir=tmp_path,
-                wall=WallClock(server.now),
+                _wall=WallClock(server.now),
             ) as client,
             anyio.create_task_group() as group,
         ):
@@ -201,7 +201,7 @@ def test_key_is_rotated_before_it_expires(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
     wall = WallClock(server.now)
-    client = open_client(sign=True, wall=wall)
+    client = open_client(sign=True, _wall=wall)
     client.inbox.stats()
     for seconds in (DAY * 0.7, DAY * 0.1):
         server.now += seconds
@@ -225,7 +225,7 @@ def test_revoked_key_is_replaced(
 def test_clock_skew_is_corrected_from_the_date_header(
     server: FakeSigningServer, open_client: Callable[..., Client], skew: float
 ) -> None:
-    client = open_client(wall=WallClock(server.now + skew))
+    client = open_client(_wall=WallClock(server.now + skew))
     client.inbox.stats()
     client.inbox.stats()
     assert (server.seen["accepted"], server.seen["mint"]) == (2, 1)
@@ -272,7 +272,11 @@ def test_call_survives_a_sleep_before_each_of_many_attempts(
 
     transport = httpx2.MockTransport(sleep_first)
     assert (
-        open_client(sign=True, wall=clock, monotonic=clock, transport=transport).inbox.stats().head
+        open_client(
+            sign=True, _wall=clock, _monotonic=clock, http_client=httpx2.Client(transport=transport)
+        )
+        .inbox.stats()
+        .head
         == 7
     )
     assert not sleeps
@@ -287,7 +291,12 @@ def test_request_that_a_proxy_repeats_is_signed_again(
             server.answer(request)
         return server.answer(request)
 
-    assert open_client(transport=httpx2.MockTransport(repeat_once)).inbox.stats().head == 7
+    assert (
+        open_client(http_client=httpx2.Client(transport=httpx2.MockTransport(repeat_once)))
+        .inbox.stats()
+        .head
+        == 7
+    )
 
 
 def test_overlapping_requests_correct_the_clock_once(
@@ -299,7 +308,10 @@ def test_overlapping_requests_correct_the_clock_once(
             client.inbox.stats()
         return response
 
-    client = open_client(wall=WallClock(server.now - 7200), transport=httpx2.MockTransport(overlap))
+    client = open_client(
+        _wall=WallClock(server.now - 7200),
+        http_client=httpx2.Client(transport=httpx2.MockTransport(overlap)),
+    )
     client.inbox.stats()
     assert server.seen["signature-not-yet-valid"] == 0
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from restante_agent import NO_RETRY, Client, ConfigurationError, IntermediaryError, Publication
+from restante_agent import Client, ConfigurationError, IntermediaryError, Publication
 from restante_agent.cli.env_file import read_env_file
 from restante_agent.listener.environment import remove_secrets
 from restante_agent.outbox import enqueue
@@ -102,7 +102,7 @@ def test_python_and_doctor_pass_the_gate(account: Account, monkeypatch: pytest.M
         async with account.async_client() as client:
             await client.inbox.stats()
 
-    with account.client(retry=NO_RETRY) as client, pytest.raises(IntermediaryError, match=VARIABLE):
+    with account.client(max_retries=0) as client, pytest.raises(IntermediaryError, match=VARIABLE):
         client.inbox.stats()
     assert VARIABLE in str(list(check_proxy(account.url, {})))
     monkeypatch.setenv(VARIABLE, f"\n {HEADERS}\n".replace("\n", "\r\n"))

@@ -6,6 +6,7 @@ import inspect
 from random import Random
 
 import anyio
+import httpx2
 import pytest
 
 from restante_agent import AsyncClient, Client, InboxUpdated, Publication, StaleClaim
@@ -21,10 +22,10 @@ def make_async_client(inbox: FakeInbox, clock: ManualClock) -> AsyncClient:
         BASE,
         AGENT,
         SECRET,
-        transport=transport_for(inbox),
-        random=Random(7),
-        monotonic=clock.monotonic,
-        sleep=clock.asleep,
+        http_client=httpx2.AsyncClient(transport=transport_for(inbox)),
+        _random=Random(7),
+        _monotonic=clock.monotonic,
+        _sleep=clock.asleep,
     )
 
 

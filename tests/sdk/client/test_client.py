@@ -192,7 +192,7 @@ def test_inbox_full_is_not_retried(inbox: FakeInbox, client: Client) -> None:
 
 
 def test_attempts_are_bounded(inbox: FakeInbox, clock: ManualClock) -> None:
-    client = make_client(inbox, clock, retry=RetryPolicy(attempts=3))
+    client = make_client(inbox, clock, max_retries=RetryPolicy(attempts=3))
     fail_first(inbox, "/stats", *[ConnectionBroken] * 9)
     with pytest.raises(Unreachable):
         client.inbox.stats()

@@ -118,7 +118,7 @@ def test_refresh_and_logout_keep_the_stored_login(
     before = family.tokens
     refusing = intercept(family.server.transport(), response, lambda sent: sent.method == "POST")
     with pytest.raises(IntermediaryError):
-        family.client(transport=refusing).perform(ECHO_TOKEN)
+        family.client(http_client=httpx2.Client(transport=refusing)).perform(ECHO_TOKEN)
     device = Device(clock, tmp_path)
     monkeypatch.setattr(device.server, "transport", lambda: refusing)
     with pytest.raises(IntermediaryError):
@@ -209,7 +209,7 @@ from restante_agent.worker.journal import Journal
 big = "x" * 2_000_000
 results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
 handle = lambda delivery: results[delivery.event.payload["n"]]
-agent = Agent(Client.from_environment(), handle, consumer="crashed")
+agent = Agent(Client(), handle, consumer="crashed")
 Journal(agent.state_dir / "record.sqlite3").add(os.environ["FINISHED"], big)
 agent.run(until_empty=True)
 """,
@@ -222,7 +222,7 @@ results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
 async def handle(delivery):
     return results[delivery.event.payload["n"]]
 async def main():
-    async with AsyncClient.from_environment() as client:
+    async with AsyncClient() as client:
         agent = AsyncAgent(client, handle, consumer="crashed")
         Journal(agent.state_dir / "record.sqlite3").add(os.environ["FINISHED"], big)
         await agent.run(until_empty=True)

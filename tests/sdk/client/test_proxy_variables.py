@@ -33,10 +33,10 @@ from restante_agent import AsyncClient, Client
 from restante_agent.webhook import make_key_fetcher
 
 async def main():
-    async with AsyncClient.from_environment() as client:
+    async with AsyncClient() as client:
         await client.inbox.stats()
 
-with Client.from_environment() as client, client.subscribe() as stream:
+with Client() as client, client.subscribe() as stream:
     next(iter(stream))
 anyio.run(main)
 make_key_fetcher(os.environ["RESTANTE_URL"])()

@@ -17,7 +17,7 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-from restante_agent import NO_RETRY, AsyncClient, Client, RestanteError
+from restante_agent import AsyncClient, Client, RestanteError
 from restante_agent.cli.main import main
 from restante_agent.protocol import transport
 from restante_agent.protocol.network import CA_VARIABLES, is_exempt
@@ -186,13 +186,13 @@ def assert_outcome(name: str, outcome: str) -> None:
 
 
 def use_client(options: dict[str, Any]) -> None:
-    with Client(**options, sleep=lambda _: None) as client, client.subscribe() as stream:
+    with Client(**options, _sleep=lambda _: None) as client, client.subscribe() as stream:
         next(iter(stream))
 
 
 def use_async_client(options: dict[str, Any]) -> None:
     async def call() -> None:
-        async with AsyncClient(**options, sleep=lambda _: anyio.lowlevel.checkpoint()) as client:
+        async with AsyncClient(**options, _sleep=lambda _: anyio.lowlevel.checkpoint()) as client:
             await client.inbox.stats()
 
     anyio.run(call)
@@ -244,7 +244,7 @@ def test_failed_handshakes_do_not_use_up_the_pool(
 ) -> None:
     monkeypatch.setattr(transport, "LIMITS", httpx2.Limits(max_connections=1))
     monkeypatch.setattr(transport, "POOL_SECONDS", 0)
-    with Client(**network.fill(Case({}, "", proxy=PROXY))[1], retry=NO_RETRY) as client:
+    with Client(**network.fill(Case({}, "", proxy=PROXY))[1], max_retries=0) as client:
         for _ in range(2):
             with pytest.raises(RestanteError, match="not trusted"):
                 client.inbox.stats()

@@ -134,8 +134,8 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
         return AsyncClient(
             **connection._get_credentials(),
             state_dir=connection.state_dir,
-            transport=network,
-            sleep=lambda _: anyio.lowlevel.checkpoint(),
+            http_client=httpx2.AsyncClient(transport=network),
+            _sleep=lambda _: anyio.lowlevel.checkpoint(),
             **options,
         )
 

@@ -181,7 +181,9 @@ def make_relay(
     def create(
         source: Outbox, *, account: Account = publisher, retention_seconds: float = 3600.0
     ) -> Relay:
-        client: Client = stack.enter_context(account.client(transport=network, state_dir=tmp_path))
+        client: Client = stack.enter_context(
+            account.client(http_client=httpx2.Client(transport=network), state_dir=tmp_path)
+        )
         return Relay(
             client,
             source.connect(),

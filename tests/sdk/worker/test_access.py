@@ -179,7 +179,7 @@ def test_reader_waits_for_access_only_if_it_had_access(
             inbox.before = pass_through
             inbox.publish()
 
-    reader = Reader(client, state_dir=tmp_path, sleep=sleep, random=Random(1))
+    reader = Reader(client, state_dir=tmp_path, _sleep=sleep, _random=Random(1))
     inbox.publish()
     pages = reader.pages()
     assert len(next(pages).events) == 1
@@ -193,7 +193,7 @@ def test_reader_waits_for_access_only_if_it_had_access(
     )
     reader.close()
     inbox.before = deny_access
-    fresh = Reader(make_client(inbox, clock), state_dir=tmp_path, sleep=sleep)
+    fresh = Reader(make_client(inbox, clock), state_dir=tmp_path, _sleep=sleep)
     with pytest.raises((OAuthError, Unauthenticated, InsufficientScope)):
         next(fresh.pages())
     fresh.close()

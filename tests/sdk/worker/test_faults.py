@@ -60,7 +60,7 @@ def test_publish_claim_and_ack_take_effect_once(plan: list[str | None]) -> None:
     clock = ManualClock()
     inbox = FakeInbox(clock.monotonic)
     client = make_client(
-        inbox, clock, retry=RetryPolicy(attempts=100, budget_seconds=1e6, cap_seconds=0.001)
+        inbox, clock, max_retries=RetryPolicy(attempts=100, budget_seconds=1e6, cap_seconds=0.001)
     )
     Faults(inbox, plan)
     for number in range(3):
@@ -111,10 +111,10 @@ def test_agent_handles_each_event_once_despite_faults(tmp_path: Path) -> None:
 
     with (
         served(inbox) as server,
-        Client(server.url, AGENT, SECRET, monotonic=clock.monotonic, sleep=no_wait) as client,
+        Client(server.url, AGENT, SECRET, _monotonic=clock.monotonic, _sleep=no_wait) as client,
     ):
         agent = Agent(
-            client, handle, state_dir=tmp_path, concurrency=4, clock=clock, random=Random(seed)
+            client, handle, state_dir=tmp_path, concurrency=4, _clock=clock, _random=Random(seed)
         )
         while not inbox.all_completed():
             # Some fault lists fail enough claims in a row to exceed the default timeout.

@@ -138,7 +138,10 @@ def test_single_event_costs_two_requests(account: Account, tmp_path: Path) -> No
         if len(seen) == 6:
             agent.stop()
 
-    with account.client(transport=log) as client, account.client() as sender:
+    with (
+        account.client(http_client=httpx2.Client(transport=log)) as client,
+        account.client() as sender,
+    ):
         agent = Agent(client, handle, state_dir=tmp_path, lease_seconds=600)
         with running(agent):
             wait_until(lambda: {"claim", "subscribe"} <= set(log.names), "the worker is idle")
@@ -154,7 +157,7 @@ def test_backlog_costs_one_request_for_250_events(account: Account, tmp_path: Pa
     log = RequestLog()
     with account.client() as sender:
         sender.publish_many([make_note(account)] * 755)
-    with account.client(transport=log) as client:
+    with account.client(http_client=httpx2.Client(transport=log)) as client:
         agent = Agent(client, noop_handler, state_dir=tmp_path, lease_seconds=600, stream=False)
         assert agent.run(until_empty=True) == Summary(claimed=755, acked=755)
     # Eight claims grow from 1 to 128 events, two are full, and the last two find nothing.
@@ -180,7 +183,9 @@ async def test_cancelled_run_confirms_its_ack(
     async def handle(_: Delivery) -> None:
         pass
 
-    async with account.async_client(transport=Transport()) as client:
+    async with account.async_client(
+        http_client=httpx2.AsyncClient(transport=Transport())
+    ) as client:
         async with anyio.create_task_group() as group:
             group.start_soon(AsyncAgent(client, handle, state_dir=tmp_path, lease_seconds=600).run)
             await is_idle.wait()

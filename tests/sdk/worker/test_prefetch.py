@@ -41,8 +41,8 @@ class StoppedClock:
 def make_timed_agent(
     server: FakeServer, handler: Any, path: Path, clock: StoppedClock, **options: Any
 ) -> Agent:
-    client = Client(server.url, AGENT, SECRET, monotonic=clock.monotonic)
-    return Agent(client, handler, state_dir=path, clock=clock, **options)
+    client = Client(server.url, AGENT, SECRET, _monotonic=clock.monotonic)
+    return Agent(client, handler, state_dir=path, _clock=clock, **options)
 
 
 def claim_limits(prefetcher: Prefetcher, claims: int, seconds: float, free: int = 1) -> list[int]:
@@ -252,7 +252,7 @@ def handle(delivery):
     if delivery.event.type == "poison":
         os.kill(os.getpid(), signal.SIGKILL)
 
-Agent(Client.from_environment(), handle, stream=False).run(until_empty=True)
+Agent(Client(), handle, stream=False).run(until_empty=True)
 """
 
 

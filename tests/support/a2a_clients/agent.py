@@ -39,4 +39,4 @@ def handle(delivery: Delivery) -> object:
 
 
 if __name__ == "__main__":
-    Agent(Client.from_environment(), handle, concurrency=4, lease_seconds=int(sys.argv[1])).run()
+    Agent(Client(), handle, concurrency=4, lease_seconds=int(sys.argv[1])).run()

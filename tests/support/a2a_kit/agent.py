@@ -55,4 +55,4 @@ def handle(delivery: Delivery) -> object:
 
 
 if __name__ == "__main__":
-    Agent(Client.from_environment(), handle).run()
+    Agent(Client(), handle).run()

@@ -60,7 +60,7 @@ class StoredTokens:
 class SavedLogin:
     """The credential store for one agent at one server. It is empty until the agent logs in.
 
-    Get one from `find_login` and pass it to a client as `login`. Hold the lock (`try_lock`) while
+    A client without a secret gets one from `find_login`. Hold the lock (`try_lock`) while
     you change it. Methods raise `ConfigurationError` if its files are unusable or not private,
     and `LoginBusy` while the keychain that has its key is locked.
 

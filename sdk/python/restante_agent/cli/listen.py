@@ -12,7 +12,6 @@ from typing import Any
 
 import click
 
-from restante_agent._internal.http import NO_RETRY
 from restante_agent._internal.logs import print_text
 from restante_agent.cli.env_file import env_file_option, get_env_files
 from restante_agent.cli.listen_options import ListenCommand, harness_options, result_options
@@ -242,7 +241,7 @@ def listen(
         skips = SkipCounter(handler)
         agent = Agent(client, skips, state_dir=connection.state_dir, **options)
         if check == "access":
-            client.with_options(retry=NO_RETRY).leases.list()
+            client.with_options(max_retries=0).leases.list()
             return
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     if only_if is not None or skips.count:

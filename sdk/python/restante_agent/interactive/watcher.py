@@ -14,7 +14,6 @@ import anyio
 
 from restante_agent._internal import clock
 from restante_agent._internal.files import FileLock, read_private, write_private
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.client import AsyncApi
 from restante_agent.errors import TRANSIENT_ERRORS, IntermediaryError, get_retry_after
 from restante_agent.interactive.pauses import FIRST_PAUSE_SECONDS, WakePauses
@@ -61,7 +60,7 @@ class WakeWatcher:
         on_outage: Callable[[Exception], None] = lambda _: None,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        self._client = client.with_options(retry=NO_RETRY, read_seconds=_READ_SECONDS)
+        self._client = client.with_options(max_retries=0, timeout=_READ_SECONDS)
         self._directory, self._projects, self._on_outage = directory, projects, on_outage
         self._pauses = WakePauses(directory / "wake.json", wall)
         self._lock, self._owner_file = FileLock(directory / "wake.lock"), directory / "wake.owner"

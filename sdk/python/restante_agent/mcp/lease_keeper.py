@@ -15,7 +15,6 @@ from dataclasses import dataclass
 import anyio
 
 from restante_agent._internal.clock import Stopwatch, elapsed_seconds
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.client import AsyncClient
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
 from restante_agent.mcp.watchdog import Watchdog
@@ -80,7 +79,7 @@ class LeaseKeeper:
         self._awake_time, self._resuming = Stopwatch(), anyio.Lock()
         # No retries and a short timeout: a request that hangs must leave time for the next one.
         read_seconds = max(1.0, min(10.0, lease_seconds / 10))
-        self._background = client.with_options(retry=NO_RETRY, read_seconds=read_seconds)
+        self._background = client.with_options(max_retries=0, timeout=read_seconds)
 
     async def recover(self) -> None:
         """Release, once, the leases of a predecessor that was killed together with its watchdog."""
@@ -242,7 +241,7 @@ class LeaseKeeper:
     async def close(self) -> None:
         """Release all leases without counting an attempt. The watchdog takes over if that fails."""
         if self._leases or self._unanswered_claims:
-            client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
+            client = self._client.with_options(max_retries=SHUTDOWN_RETRY, timeout=5.0)
             try:
                 await self.resume_expired()
                 await client.leases.release_all(consumer=self._consumer)

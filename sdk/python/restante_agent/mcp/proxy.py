@@ -15,7 +15,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from restante_agent._internal.clock import elapsed_seconds
-from restante_agent._internal.http import NO_RETRY, Request
+from restante_agent._internal.http import Request
 from restante_agent.client import AsyncClient
 from restante_agent.errors import TRANSIENT_ERRORS, RestanteError
 from restante_agent.mcp.failures import RetryIfNoEffect, build_tool_error
@@ -174,7 +174,7 @@ class Proxy:
             headers=self._build_headers(message),
             hold_seconds=MAX_WAIT_SECONDS if is_tool else 0.0,
         )
-        client = self._client.with_options(retry=TOOL_RETRY if is_tool else NO_RETRY)
+        client = self._client.with_options(max_retries=TOOL_RETRY if is_tool else 0)
         text = await client.perform(Call(request, lambda response: response.content))
         return text, json.loads(text)
 

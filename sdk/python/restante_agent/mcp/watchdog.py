@@ -27,7 +27,6 @@ import filelock
 
 from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.clock import elapsed_seconds, sleep
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
 from restante_agent.listener.processes import NEW_PROCESS_GROUP
 
@@ -151,9 +150,7 @@ def main() -> None:
     options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])
-    with ConnectionSettings(**options).client(
-        scope=scope, retry=NO_RETRY, read_seconds=5.0
-    ) as client:
+    with ConnectionSettings(**options).client(scope=scope, max_retries=0, timeout=5.0) as client:
         if DISMISSED in sys.stdin.buffer:
             return
         expires_at = elapsed_seconds() + lease_seconds

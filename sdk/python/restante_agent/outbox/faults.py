@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Self
 
-from restante_agent._internal.http import RetryPolicy
 from restante_agent.errors import IntermediaryError, Unreachable
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.sender import Publisher
@@ -53,8 +52,8 @@ class FaultyPublisher:
     faults: Iterator[Fault | None]
     blocked: bytes | None
 
-    def with_options(self, *, retry: RetryPolicy, read_seconds: float) -> Self:
-        client = self.client.with_options(retry=retry, read_seconds=read_seconds)
+    def with_options(self, *, max_retries: int, timeout: float) -> Self:
+        client = self.client.with_options(max_retries=max_retries, timeout=timeout)
         return replace(self, client=client)
 
     def forget_tokens(self) -> None:

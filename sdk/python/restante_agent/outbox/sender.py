@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Protocol, Self
 
-from restante_agent._internal.http import NO_RETRY, Request, Response, RetryPolicy, parse_json_body
+from restante_agent._internal.http import Request, Response, parse_json_body
 from restante_agent.auth.signing import KEYS_PATH
 from restante_agent.auth.tokens import TOKEN_PATH
 from restante_agent.errors import (
@@ -42,7 +42,7 @@ turns could otherwise send every attempt of a row to the same dead backend."""
 class Publisher(Protocol):
     """The part of `Client` that a relay uses. The leak test wraps it to inject faults."""
 
-    def with_options(self, *, retry: RetryPolicy, read_seconds: float) -> Self: ...
+    def with_options(self, *, max_retries: int, timeout: float) -> Self: ...
     def perform(self, call: Call[None]) -> None: ...
     def forget_tokens(self) -> None: ...
 
@@ -106,7 +106,7 @@ def _probe(client: Publisher, publication: bytes) -> RestanteError | None:
 
 def _post(client: Publisher, content: bytes, event_count: int) -> None:
     request = Request(method="POST", path=EVENTS_PATH, content=content, scope="granted")
-    client = client.with_options(retry=NO_RETRY, read_seconds=READ_SECONDS)
+    client = client.with_options(max_retries=0, timeout=READ_SECONDS)
     client.perform(Call(request, partial(_check_response, event_count)))
 
 

@@ -88,6 +88,11 @@ class ApiSession:
     monotonic: Callable[[], float]
     shared: SharedState
 
+    def __post_init__(self) -> None:
+        seconds: object = self.read_seconds
+        if not (isinstance(seconds, int | float) and 0 < seconds < float("inf")):
+            raise ConfigurationError(f"timeout is {seconds!r}. Pass a number of seconds above 0.")
+
     @property
     def is_agent(self) -> bool:
         """Whether the credentials belong to an agent, not a service."""

@@ -53,31 +53,31 @@ class _Pools(Generic[Http]):
 
     The pool for long polls has no limit and is opened on first use. A sleep replaces both, because
     each of their connections would now hang until its timeout. Requests may still use the old pools,
-    so those are closed after the next sleep.
+    so those are closed after the next sleep. The application's own client is never replaced or closed.
     """
 
-    def __init__(self, open_pool: Callable[[httpx2.Limits], Http], *, is_network: bool) -> None:
+    def __init__(self, open_pool: Callable[[httpx2.Limits], Http], given: Http | None) -> None:
         self._open_pool: Callable[[httpx2.Limits], Http] = open_pool
-        self._lock, self._is_network, self._clock_steps = Lock(), is_network, count_steps()
-        self._current: list[Http] = [open_pool(LIMITS)]
+        self._lock, self._is_own, self._clock_steps = Lock(), given is None, count_steps()
+        self._current: list[Http] = [given or open_pool(LIMITS)]
         self._replaced: list[Http] = []
 
     @property
     def opened(self) -> list[Http]:
-        return self._current + self._replaced
+        return self._current + self._replaced if self._is_own else []
 
     def replace_after_sleep(self) -> list[Http]:
         """Open new pools if the machine has slept, and return the pools to close."""
         with self._lock:
             has_slept, self._clock_steps = self._clock_steps != count_steps(), count_steps()
-            if not (has_slept and self._is_network) or self._current[0].is_closed:
+            if not (has_slept and self._is_own) or self._current[0].is_closed:
                 return []
             unused, self._replaced = self._replaced, self._current
             self._current = [self._open_pool(LIMITS)]
         return unused
 
     def get(self, step: Send) -> Http:
-        if not step.is_long_poll:
+        if not (step.is_long_poll and self._is_own):
             return self._current[0]
         with self._lock:
             if len(self._current) == 1 and not self._current[0].is_closed:
@@ -89,15 +89,11 @@ class Transport:
     """A thread-safe connection pool that performs `Send` steps. Without `route`, it uses no proxy."""
 
     def __init__(
-        self,
-        transport: httpx2.BaseTransport | None,
-        monotonic: Callable[[], float],
-        *,
-        route: Route | None = None,
+        self, http: httpx2.Client | None, monotonic: Callable[[], float], route: Route | None = None
     ) -> None:
-        self._route = route or find_route("")
-        self._pools = _Pools(partial(open_http, self._route, transport), is_network=not transport)
-        self._monotonic = monotonic
+        self._route, self._monotonic = route or find_route(""), monotonic
+        self._pools = _Pools(partial(open_http, self._route), http)
+        self.token_lock, self.key_lock = Lock(), Lock()  # Each lets one thread fetch a credential.
 
     def send(
         self, step: Send, streams: list[httpx2.Response] | None = None
@@ -110,7 +106,7 @@ class Transport:
         sent_at, content = self._monotonic(), b""
         try:
             with translate_errors(self._route):
-                response = http.send(request, stream=step.stream)
+                response = http.send(request, stream=step.stream, auth=None, follow_redirects=False)
                 if streams is not None and _opens_stream(step, response):
                     streams.append(response)
                 else:
@@ -147,15 +143,11 @@ class AsyncTransport:
     """The async counterpart of `Transport`."""
 
     def __init__(
-        self,
-        transport: httpx2.AsyncBaseTransport | None,
-        monotonic: Callable[[], float],
-        *,
-        route: Route,
+        self, http: httpx2.AsyncClient | None, monotonic: Callable[[], float], route: Route
     ) -> None:
-        self._route = route
-        self._pools = _Pools(partial(_open_async_http, route, transport), is_network=not transport)
-        self._monotonic = monotonic
+        self._route, self._monotonic = route, monotonic
+        self._pools = _Pools(partial(_open_async_http, route), http)
+        self.token_lock, self.key_lock = anyio.Lock(), anyio.Lock()
 
     async def send(
         self, step: Send, streams: list[httpx2.Response] | None
@@ -168,7 +160,9 @@ class AsyncTransport:
         sent_at, content = self._monotonic(), b""
         try:
             with translate_errors(self._route):
-                response = await http.send(request, stream=step.stream)
+                response = await http.send(
+                    request, stream=step.stream, auth=None, follow_redirects=False
+                )
                 if streams is not None and _opens_stream(step, response):
                     streams.append(response)
                 else:
@@ -246,24 +240,16 @@ class AsyncNotificationStream(_Stream):
             self._read_scope.cancel()
 
 
-def open_http(
-    route: Route, transport: httpx2.BaseTransport | None, limits: httpx2.Limits = LIMITS
-) -> httpx2.Client:
-    """Return an HTTP client that follows `route`, unless `transport` replaces the network."""
+def open_http(route: Route, limits: httpx2.Limits = LIMITS) -> httpx2.Client:
+    """Return an HTTP client that follows `route`."""
     limits = _adjust_limits(limits, route)
-    transport = transport or httpx2.HTTPTransport(
-        route.tls.get(), proxy=route.build_proxy(), limits=limits
-    )
+    transport = httpx2.HTTPTransport(route.tls.get(), proxy=route.build_proxy(), limits=limits)
     return httpx2.Client(transport=transport, trust_env=False, follow_redirects=False)
 
 
-def _open_async_http(
-    route: Route, transport: httpx2.AsyncBaseTransport | None, limits: httpx2.Limits
-) -> httpx2.AsyncClient:
+def _open_async_http(route: Route, limits: httpx2.Limits) -> httpx2.AsyncClient:
     limits = _adjust_limits(limits, route)
-    transport = transport or httpx2.AsyncHTTPTransport(
-        route.tls.get(), proxy=route.build_proxy(), limits=limits
-    )
+    transport = httpx2.AsyncHTTPTransport(route.tls.get(), proxy=route.build_proxy(), limits=limits)
     return httpx2.AsyncClient(transport=transport, trust_env=False, follow_redirects=False)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from random import Random
 from threading import Condition, Thread, get_ident
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -47,38 +47,61 @@ from restante_agent.worker.loop import (
 from restante_agent.worker.signals import stop_on_signals
 from restante_agent.worker.state import AsyncCondition, WorkerState
 
+ClientT = TypeVar("ClientT", bound=Client | AsyncClient)
+ResultT = TypeVar("ResultT")
+Handler = Callable[..., Any]
+
 
 class _Run(NamedTuple):
     runtime: Runtime
     state: WorkerState
 
 
-_runs: dict[tuple[object, _BaseAgent], _Run] = {}
+_runs: dict[tuple[object, _BaseAgent[Any, Any]], _Run] = {}
 """The current runs, by process and agent. A forked child also sees those of its ancestors."""
 
 
-class _BaseAgent:
+class _BaseAgent(Generic[ClientT, ResultT]):
     def __init__(
         self,
-        client: AsyncApi,
-        handler: Callable[[Delivery], Any],
-        config: WorkerConfig,
-        consumer: str | None,
-        state_dir: Path | None,
-        clock: Clock | None,
+        client: ClientT,
+        handler: Callable[[Delivery], ResultT],
         *,
-        random: Random | None,
+        concurrency: int = 1,
+        max_waiting: int = MAX_WAITING,
+        lease_seconds: int = 60,
+        projects: Sequence[str] | None = None,
+        consumer: str | None = None,
+        state_dir: Path | None = None,
+        drain_seconds: float = 20.0,
+        recovery: Recovery | None = None,
+        stream: bool = True,
+        prefetch: bool = True,
+        send_traces: bool = True,
+        outage_errors: Sequence[type[Exception]] = (),
+        _clock: Clock | None = None,
+        _random: Random | None = None,
     ) -> None:
-        self._client, self._handler, self._config, self._consumer = (
-            client,
-            handler,
-            config,
-            consumer,
+        self._client, self._handler = self._adapt(client, handler)
+        self._config = WorkerConfig(
+            concurrency=concurrency,
+            max_waiting=max_waiting,
+            lease_seconds=lease_seconds,
+            projects=projects,
+            drain_seconds=drain_seconds,
+            recovery=recovery,
+            stream=stream,
+            prefetch=prefetch,
+            send_traces=send_traces,
+            outage_errors=check_outage_errors(outage_errors),
         )
-        self._clock = clock or SystemClock()
-        self._random = random
+        self._consumer, self._clock, self._random = consumer, _clock or SystemClock(), _random
         self.stop_requests = 0
         self.state_dir = state_directory(client.session.base_url, client.agent_id, state_dir)
+
+    def _adapt(self, client: ClientT, handler: Handler) -> tuple[AsyncApi, Handler]:
+        """Check the client and the handler, and return them as the worker calls them."""
+        raise NotImplementedError
 
     def stop(self) -> None:
         """Stop claiming and let running handlers finish. A second call does not wait for them.
@@ -137,19 +160,19 @@ class _BaseAgent:
         return self.state_dir / (f"record-{ancestors}.sqlite3" if ancestors else "record.sqlite3")
 
 
-class Agent(_BaseAgent):
+class Agent(_BaseAgent[Client, object]):
     """A worker that claims events, renews their leases, calls a handler and settles them.
 
     >>> def handle(delivery):
     ...     return {"length": len(delivery.event.payload)}
-    >>> Agent(Client.from_environment(), handle).run()
+    >>> Agent(Client(), handle).run()
 
     Args:
         client: A client with the agent's credentials.
         handler: Receives a `Delivery`. It returns a result (any JSON value, dataclass or Pydantic
-            model, or None) to acknowledge the event, or an `Ack`, `Release`, `Reject` or `Turn`.
-            An exception other than `Outage` fails the attempt, and a result that cannot be stored
-            rejects the event.
+            model, or None) to acknowledge the event, or an outcome: `AttemptFailed`, `Release`,
+            `Reject`, `Ask`, `Outage` or `Turn`. Any other exception fails the attempt, and the event
+            is retried up to the `max_attempts` that its publisher chose.
         concurrency: The number of handler threads, from 1 to 1,000.
         max_waiting: How many handlers may wait in `Client.ask` without counting towards
             `concurrency`, from 0 to 1,000. Other events start meanwhile, so a handler that asks
@@ -170,8 +193,6 @@ class Agent(_BaseAgent):
             event's sender never gets it.
         outage_errors: Exception classes that count as an `Outage`, such as a model provider's
             connection and rate limit errors.
-        clock: Replaces the clock in tests.
-        random: Replaces the source of jitter in tests.
 
     Raises:
         ConfigurationError: An option is out of range, the client is async or has no inbox, or the
@@ -179,43 +200,10 @@ class Agent(_BaseAgent):
 
     """
 
-    def __init__(
-        self,
-        client: Client,
-        handler: Callable[[Delivery], object],
-        *,
-        concurrency: int = 1,
-        max_waiting: int = MAX_WAITING,
-        lease_seconds: int = 60,
-        projects: Sequence[str] | None = None,
-        consumer: str | None = None,
-        state_dir: Path | None = None,
-        drain_seconds: float = 20.0,
-        recovery: Recovery | None = None,
-        stream: bool = True,
-        prefetch: bool = True,
-        send_traces: bool = True,
-        outage_errors: Sequence[type[Exception]] = (),
-        clock: Clock | None = None,
-        random: Random | None = None,
-    ) -> None:
+    def _adapt(self, client: Client, handler: Handler) -> tuple[AsyncApi, Handler]:
         check_blocking_function(handler, "handler", "delivery", remedy=USE_ASYNC_AGENT)
         check_client(client, Client, "Agent")
-        config = WorkerConfig(
-            concurrency=concurrency,
-            max_waiting=max_waiting,
-            lease_seconds=lease_seconds,
-            projects=projects,
-            drain_seconds=drain_seconds,
-            recovery=recovery,
-            stream=stream,
-            prefetch=prefetch,
-            send_traces=send_traces,
-            outage_errors=check_outage_errors(outage_errors),
-        )
-        super().__init__(
-            BlockingAdapter(client), handler, config, consumer, state_dir, clock, random=random
-        )
+        return BlockingAdapter(client), handler
 
     def run(
         self,
@@ -253,49 +241,20 @@ class Agent(_BaseAgent):
             return run_blocking(worker.run())
 
 
-class AsyncAgent(_BaseAgent):
+class AsyncAgent(_BaseAgent[AsyncClient, Awaitable[object]]):
     """An `Agent` with an async handler, which is cancelled when its delivery is stopped.
 
     >>> async def handle(delivery):
     ...     return {"ok": True}
     >>> await AsyncAgent(client, handle, concurrency=20).run(handle_signals=True)
+
+    It takes an `AsyncClient`. Its other arguments and its errors are those of `Agent`.
     """
 
-    def __init__(
-        self,
-        client: AsyncClient,
-        handler: Callable[[Delivery], Awaitable[object]],
-        *,
-        concurrency: int = 1,
-        max_waiting: int = MAX_WAITING,
-        lease_seconds: int = 60,
-        projects: Sequence[str] | None = None,
-        consumer: str | None = None,
-        state_dir: Path | None = None,
-        drain_seconds: float = 20.0,
-        recovery: Recovery | None = None,
-        stream: bool = True,
-        prefetch: bool = True,
-        send_traces: bool = True,
-        outage_errors: Sequence[type[Exception]] = (),
-        random: Random | None = None,
-    ) -> None:
+    def _adapt(self, client: AsyncClient, handler: Handler) -> tuple[AsyncApi, Handler]:
         check_async_handler(handler)
         check_client(client, AsyncClient, "AsyncAgent")
-        config = WorkerConfig(
-            concurrency=concurrency,
-            max_waiting=max_waiting,
-            lease_seconds=lease_seconds,
-            projects=projects,
-            drain_seconds=drain_seconds,
-            recovery=recovery,
-            stream=stream,
-            prefetch=prefetch,
-            send_traces=send_traces,
-            outage_errors=check_outage_errors(outage_errors),
-        )
-        isolated = partial(_call_in_new_context, handler)
-        super().__init__(client, isolated, config, consumer, state_dir, None, random=random)
+        return client, partial(_call_in_new_context, handler)
 
     async def run(
         self,

@@ -34,7 +34,7 @@ from restante_agent._internal.checks import (
     check_projects,
 )
 from restante_agent._internal.handler_context import HandlerContext, current_handler
-from restante_agent._internal.http import NO_RETRY, RetryPolicy
+from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.process_state import identify_process
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -519,7 +519,7 @@ class Worker:
             deadline = state.clock.monotonic() + STOP_GRACE_SECONDS
             await self._wait_until_idle(lambda: deadline)
         if len(state.leases) or self._fetcher.may_hold_leases:
-            client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
+            client = self._client.with_options(max_retries=SHUTDOWN_RETRY, timeout=5.0)
             try:
                 await self._fetcher.recover_attempts(client)
                 await client.leases.release_all(consumer=self._consumer)
@@ -557,7 +557,7 @@ class Fetcher:
         consumer: str,
         config: WorkerConfig,
     ) -> None:
-        self._client = client.with_options(retry=NO_RETRY)
+        self._client = client.with_options(max_retries=0)
         self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
         self._settler = settler
         self._position = journal.position()

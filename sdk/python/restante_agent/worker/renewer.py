@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from restante_agent._internal.clock import count_steps
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -50,7 +49,7 @@ class LeaseRenewer:
     ) -> None:
         # No retries and a short timeout: a request that hangs must leave time for the next one.
         read_seconds = max(1.0, min(10.0, lease_seconds / 10))
-        self.client = client.with_options(retry=NO_RETRY, read_seconds=read_seconds)
+        self.client = client.with_options(max_retries=0, timeout=read_seconds)
         self._state, self._lease_seconds = state, lease_seconds
         self._access = AccessLog("renewing leases")
         self._consumer, self._give_up_seconds = consumer, give_up_seconds

@@ -15,7 +15,6 @@ from functools import partial
 
 from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     CONTENT_ERRORS,
@@ -104,7 +103,7 @@ class Settler:
         renewer: LeaseRenewer,
         run_io: Callable[[Callable[[], None]], Awaitable[None]],
     ) -> None:
-        self._client = client.with_options(retry=NO_RETRY)
+        self._client = client.with_options(max_retries=0)
         self._state, self._journal, self._renewer, self._run_io = state, journal, renewer, run_io
         self._ready: list[Finished] = []  # The next claim may carry these. Oldest first.
         self._retries: list[Finished] = []

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
 from restante_agent.types.stream import (
@@ -37,7 +36,7 @@ class NotificationListener:
         *,
         on_update: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        self._client = client.with_options(retry=NO_RETRY)
+        self._client = client.with_options(max_retries=0)
         self._state, self._on_update = state, on_update
         self._backoff = ReconnectBackoff(random=state.random)
         self._access = AccessLog("the live connection")

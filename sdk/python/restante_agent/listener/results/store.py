@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from threading import Event, Thread
 
-from restante_agent._internal.http import NO_RETRY
 from restante_agent.client import Client
 from restante_agent.errors import NotFound, RestanteError
 from restante_agent.listener.record_store import RecordStore, hash_json
@@ -25,7 +24,7 @@ class ResultStore:
 
     def __init__(self, directory: Path, client: Client) -> None:
         self.records = RecordStore(directory)
-        self._client = client.with_options(retry=NO_RETRY)
+        self._client = client.with_options(max_retries=0)
 
     def get(self, event: ClaimedEvent) -> str | None:
         record = self.records.get(event.event_id)
