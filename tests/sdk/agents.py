@@ -14,6 +14,7 @@ from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.types.claims import ClaimedEvent
 from restante_agent.types.decoding import decode
 from restante_agent.worker.agent import ThreadRuntime
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher, WorkerConfig
 from restante_agent.worker.renewer import LeaseRenewer
@@ -129,7 +130,7 @@ def claim_requests(inbox: FakeInbox) -> list[Any]:
     return [body for _, path, _, body in list(inbox.requests) if path.endswith("/claim")]
 
 
-def make_delivery(number: int = 1, clock: Any = lambda: 0.0) -> Delivery:
+def make_delivery(number: int = 1, clock: Any = lambda: 0.0) -> WorkerDelivery:
     event = {
         "event_id": f"evt_{number}",
         "project": "p",
@@ -138,4 +139,4 @@ def make_delivery(number: int = 1, clock: Any = lambda: 0.0) -> Delivery:
         "claim_generation": 1,
         "lease_remaining_ms": 60_000,
     }
-    return Delivery(decode(ClaimedEvent, event), monotonic=clock)
+    return WorkerDelivery(decode(ClaimedEvent, event), monotonic=clock)

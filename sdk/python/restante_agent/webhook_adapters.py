@@ -43,7 +43,7 @@ from restante_agent.worker.actions import (
     replace_release,
     settle_once,
 )
-from restante_agent.worker.delivery import Delivery as ClaimedDelivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
 log = logging.getLogger("restante_agent")
@@ -210,7 +210,7 @@ async def _settle(client: AsyncApi | None, delivery: Delivery, returned: object)
             "The webhook handler returned a result for a notification, which has no event."
             " Return None, or register the callback with the mode deliver."
         )
-    claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
+    claimed = WorkerDelivery(decode(ClaimedEvent, delivery.body))
     if (action := action_for_result(claimed, returned)) is not None:
         if isinstance(ending := get_ending(action), Outage):
             delay = ending.seconds or FIRST_WAIT_SECONDS  # No worker pauses the deliveries.

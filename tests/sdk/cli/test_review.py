@@ -25,7 +25,7 @@ from restante_agent.forges import pull_requests
 from restante_agent.forges.forge import FORGES
 from restante_agent.harnesses.review import PullRequestReviewer, Repository
 from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import Delivery, WorkerDelivery
 from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.github_bodies import find_body
 
@@ -85,7 +85,7 @@ def review(
     client = client or build_client()
     reviewer = PullRequestReviewer(handler, client, repository, ["friEnd"], environ)
     lease = {"lease_remaining_ms": 60_000, "claim_generation": 1, "attempts": 1}
-    delivery = Delivery(
+    delivery = WorkerDelivery(
         Mock(
             **raw | {"producer": None, "ordering_key": "a"},
             **lease,

@@ -13,9 +13,10 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Ack, Delivery, Outage, Reject, RunReport
+from restante_agent import Ack, Outage, Reject, RunReport
 from restante_agent.cli.main import main
 from restante_agent.types.outcomes import AttemptFailed
+from restante_agent.worker.delivery import WorkerDelivery
 from testkit.waiting import wait_until
 from tests.sdk.harness import tracker_server
 from tests.sdk.harness.test_listen import both_harnesses, plant_permissive_settings
@@ -47,7 +48,7 @@ class Listener:
 
     def handle(self) -> Any:
         self.event.payload["text"] += "!"
-        self.delivery = Delivery(self.event)
+        self.delivery = WorkerDelivery(self.event)
         return self.agent.call_args.args[1](self.delivery)
 
     @property

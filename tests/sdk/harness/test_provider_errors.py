@@ -10,13 +10,14 @@ from unittest.mock import patch
 
 import pytest
 
-from restante_agent import Ack, AttemptFailed, Delivery, Outage
+from restante_agent import Ack, AttemptFailed, Outage
 from restante_agent.harnesses.base import Run
 from restante_agent.harnesses.claude import ClaudeCode
 from restante_agent.harnesses.codex import Codex
 from restante_agent.harnesses.handler import HarnessHandler
 from restante_agent.harnesses.writable import WritableFolders
 from restante_agent.listener.record_store import RecordStore
+from restante_agent.worker.delivery import WorkerDelivery
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
@@ -56,7 +57,7 @@ def handle(station: Workstation, harness: str) -> Handle:
     def run(reply: Reply, text: str = "Hello.", *arguments: str, **variables: str) -> object:
         station.model.respond = lambda *_: reply
         program = build(arguments=arguments, environ=environ | variables)
-        delivery = Delivery(replace(event, event_id=text[:20], payload={"text": text}))
+        delivery = WorkerDelivery(replace(event, event_id=text[:20], payload={"text": text}))
         with patch.dict("os.environ", HOME=environ["HOME"], PATH=environ["PATH"]):
             return HarnessHandler(program, PROMPT, 120, None)(delivery)
 

@@ -21,7 +21,7 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Ack, Delivery, Reject, Release, RunReport, Stopped
+from restante_agent import Ack, Reject, Release, RunReport, Stopped
 from restante_agent.cli.listen import listen as listen_command
 from restante_agent.cli.service import parse_plan
 from restante_agent.errors import ConfigurationError
@@ -31,6 +31,7 @@ from restante_agent.listener.results.handler import ResultHandler
 from restante_agent.listener.results.store import ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types.claims import StopReason
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.processes import Process
@@ -78,7 +79,7 @@ def list_saved(station: Workstation) -> list[Path]:
     return list(station.home.glob("state/**/results/*"))
 
 
-def claim(station: Workstation) -> Delivery:
+def claim(station: Workstation) -> WorkerDelivery:
     station.publish()
     return DeliveryWithoutWorker(station.client.claim().events[0], station.client)
 
@@ -446,7 +447,7 @@ def test_superseding_stops_no_schedule_and_no_ordinary_handler(
     schedule: Mock | None, *, is_asked: bool
 ) -> None:
     event = Mock(schedule=schedule, lease_remaining_ms=1000, claim_generation=1, attempts=1)
-    delivery, client = Delivery(event), Mock()
+    delivery, client = WorkerDelivery(event), Mock()
     delivery.stops_if_superseded = is_asked
     client.with_options().renew = AsyncMock(return_value=Mock(raw={"superseded": True}))
     asyncio.run(LeaseRenewer(client, MagicMock(), consumer="a", lease_seconds=60).renew(delivery))

@@ -19,6 +19,7 @@ from restante_agent import (
 )
 from restante_agent._internal.checks import check_outage_errors
 from restante_agent.worker.actions import find_outage
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import HandlerStart, OutageWait
 
 
@@ -36,7 +37,7 @@ class ManualWait(OutageWait):
         """Start a handler as soon as the wait allows it."""
         self.now += self.seconds_left
         event = Mock(event_id=event_id, lease_remaining_ms=1000, claim_generation=1, attempts=1)
-        delivery = Delivery(event)
+        delivery = WorkerDelivery(event)
         if self.is_active:
             assert self.start_handler(delivery) is None
             self.start_probe(delivery)

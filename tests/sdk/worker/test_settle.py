@@ -43,6 +43,7 @@ from restante_agent.resources.base import Call
 from restante_agent.types.claims import AckResult, RejectResult, ReleaseResult, TurnResult
 from restante_agent.worker.actions import action_for_error, action_for_result
 from restante_agent.worker.agent import ThreadRuntime
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import CompletedEvent
 from restante_agent.worker.loop import Worker, WorkerConfig
 from restante_agent.worker.state import Outcome, WorkerState
@@ -374,7 +375,9 @@ def test_turn_is_normalised_or_fails_the_attempt() -> None:
 
 @pytest.mark.parametrize(("generation", "seconds"), [(1, 1), (2, 2), (9, 256), (10**9, 300)])
 def test_release_without_a_delay_waits_longer_on_each_repeat(generation: int, seconds: int) -> None:
-    delivery = Delivery(replace(make_delivery().event, claim_generation=generation, attempts=1))
+    delivery = WorkerDelivery(
+        replace(make_delivery().event, claim_generation=generation, attempts=1)
+    )
     assert action_for_result(delivery, Release()) == Release(seconds)
     assert action_for_result(delivery, Turn(release=Release())).release == Release(seconds)
     assert action_for_result(delivery, Release(0)) == Release(0)

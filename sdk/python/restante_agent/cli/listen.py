@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -34,8 +34,8 @@ from restante_agent.listener.processes import (
 from restante_agent.listener.results.options import ResultOptions
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types.outcomes import Ack, Action
-from restante_agent.worker.agent import Agent
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.agent import Agent, Handler
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 
 
@@ -188,7 +188,7 @@ def listen(
     level = logging.WARNING if quiet or print_events else logging.INFO
     logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
-    handler: Callable[[Delivery], Action] = _print_event
+    handler: Callable[[WorkerDelivery], Action] = _print_event
     wait_socket, run_seconds = WaitSocket(), timeout_seconds or TIMEOUT_SECONDS
     environ = os.environ if pass_credentials else remove_secrets(os.environ)
     if command is not None:
@@ -239,7 +239,7 @@ def listen(
             stack.enter_context(nullcontext() if check else delivering.store.cleaning())
             options["prefetch"] = False
         skips = SkipCounter(handler)
-        agent = Agent(client, skips, state_dir=connection.state_dir, **options)
+        agent = Agent(client, cast("Handler", skips), state_dir=connection.state_dir, **options)
         if check == "access":
             client.with_options(max_retries=0).leases.list()
             return
@@ -259,6 +259,6 @@ def _check_handler_choice(
         raise click.UsageError("--fenced has an effect only with --exec. Remove it.")
 
 
-def _print_event(delivery: Delivery) -> Action:
+def _print_event(delivery: WorkerDelivery) -> Action:
     print_text(str(delivery.event))
     return Ack()

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from restante_agent.harnesses.base import Harness, PermissionRequest
 from restante_agent.harnesses.process import Record
 from restante_agent.listener.questions import ApprovalInbox, EventQuestions
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 log = logging.getLogger("restante_agent")
 
@@ -18,7 +18,7 @@ NO_ANSWER = "Nobody approved this call in time. Finish without it, and say what 
 class EventApprovals:
     """Asks about the tool calls of one event, one at a time."""
 
-    def __init__(self, inbox: ApprovalInbox, harness: Harness, delivery: Delivery) -> None:
+    def __init__(self, inbox: ApprovalInbox, harness: Harness, delivery: WorkerDelivery) -> None:
         self.questions = EventQuestions(inbox, harness.store, delivery)
         self._harness, self._event = harness, delivery.event
         self._has_expired = False

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.types.outcomes import AttemptFailed, FailureOutcome, Outage
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 TIMEOUT_SECONDS = 30 * 60
 """The first fetch downloads the repository's whole history."""
@@ -53,7 +53,7 @@ class Clone:
     url: str
     path: Path
     environ: Mapping[str, str]
-    delivery: Delivery
+    delivery: WorkerDelivery
 
     def check_out(self, base: str, head: str, folder: Path, denied: Sequence[str]) -> Diff:
         """Save the commit `head` in `folder/files`, and its changes in `folder/changes.diff`.

@@ -21,7 +21,7 @@ from restante_agent.listener.record_store import hash_json
 from restante_agent.types.claims import ClaimedEvent, RunReport
 from restante_agent.types.outcomes import Ack, AttemptFailed, FailureOutcome, Outage, Reject
 from restante_agent.untrusted import render_untrusted
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 log = logging.getLogger("restante_agent")
 
@@ -50,7 +50,7 @@ class HarnessHandler:
     inbox: ApprovalInbox | None
     event_text: str | None = None  # Fenced text that the model gets instead of the whole event.
 
-    def __call__(self, delivery: Delivery) -> Ack | Reject:
+    def __call__(self, delivery: WorkerDelivery) -> Ack | Reject:
         approvals = None
         try:
             self.harness.store.prune()
@@ -85,7 +85,7 @@ class HarnessHandler:
             trace=cut_at_secret(_KEY.sub("***", " ".join(message.split()))),
         )
 
-    def _converse(self, delivery: Delivery, approvals: EventApprovals | None) -> Run:
+    def _converse(self, delivery: WorkerDelivery, approvals: EventApprovals | None) -> Run:
         """Continue the event's conversation, or start a new one if that is impossible."""
         event, store = delivery.event, self.harness.store
         key = self._get_key(event)
@@ -133,7 +133,7 @@ class HarnessHandler:
 
     def _run(
         self,
-        delivery: Delivery,
+        delivery: WorkerDelivery,
         approvals: EventApprovals | None,
         message: str,
         conversation_id: str | None,
@@ -173,7 +173,7 @@ class HarnessHandler:
         run.error = run.error and process.hide_secrets(run.error)
         return run
 
-    def _report(self, delivery: Delivery, run: Run) -> None:
+    def _report(self, delivery: WorkerDelivery, run: Run) -> None:
         """Report the usage, and any undone work, because the event can complete all the same."""
         title, event_id = self.harness.title, delivery.event.event_id
         delivery.run = report = _build_report(run)
@@ -189,7 +189,7 @@ class HarnessHandler:
 
     def _follow(
         self,
-        delivery: Delivery,
+        delivery: WorkerDelivery,
         approvals: EventApprovals | None,
         process: HarnessProcess,
         run: Run,

@@ -24,7 +24,7 @@ from restante_agent.harnesses.handler import HarnessHandler
 from restante_agent.listener.event_filter import skip_event
 from restante_agent.types.outcomes import Ack, Action, Outage, Reject
 from restante_agent.untrusted import describe_sender, encode, fence
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 log = logging.getLogger("restante_agent")
 
@@ -89,7 +89,7 @@ class PullRequestReviewer:
     environ: Mapping[str, str]
     _clone_lock: Lock = field(default_factory=Lock)
 
-    def __call__(self, delivery: Delivery) -> Action:
+    def __call__(self, delivery: WorkerDelivery) -> Action:
         event, payload = delivery.event, delivery.event.payload
         if is_from_unknown_forge(event.raw):
             return _reject(
@@ -115,7 +115,9 @@ class PullRequestReviewer:
                 return skip_event(delivery, reason)
         return Reject(f"The webhook does not name the pull request's commits. {_RAISE_LIMIT}")
 
-    def _handle(self, delivery: Delivery, rules: TrustRules, payload: Mapping[str, Any]) -> Action:
+    def _handle(
+        self, delivery: WorkerDelivery, rules: TrustRules, payload: Mapping[str, Any]
+    ) -> Action:
         pull, name = payload["pull_request"], payload["repository"]["full_name"]
         if reason := rules.find_skip_reason(payload):
             return skip_event(delivery, f"Skipped, because {reason}.")
@@ -146,7 +148,7 @@ class PullRequestReviewer:
         return Ack(_add_omissions(action.result, diff))
 
     def _check_out(
-        self, delivery: Delivery, forge: Forge, pull: Mapping[str, Any], folder: Path
+        self, delivery: WorkerDelivery, forge: Forge, pull: Mapping[str, Any], folder: Path
     ) -> Diff:
         name, harness = self.repository.name, self.handler.harness
         url = self.repository.url or f"{forge.git_url or forge.find_url(self.environ)}/{name}.git"
@@ -158,7 +160,7 @@ class PullRequestReviewer:
         with self._clone_lock:
             return clone.check_out(pull["base"]["sha"], pull["head"]["sha"], folder, denied)
 
-    def _review(self, delivery: Delivery, pull: Mapping[str, Any], folder: Path) -> Action:
+    def _review(self, delivery: WorkerDelivery, pull: Mapping[str, Any], folder: Path) -> Action:
         author = (pull.get("user") or {}).get("login")
         facts = {"title": pull.get("title"), "description": pull.get("body"), "author": author}
         text = fence(encode(facts), source=describe_sender(delivery.event))
@@ -167,7 +169,7 @@ class PullRequestReviewer:
         return replace(self.handler, prompt=prompt, event_text=text)(delivery)
 
 
-def _reject(delivery: Delivery, reason: str) -> Reject:
+def _reject(delivery: WorkerDelivery, reason: str) -> Reject:
     log.warning("%s event_id=%s", reason, delivery.event.event_id)
     return Reject(reason)
 

@@ -24,7 +24,7 @@ from restante_agent.listener.processes import (
 )
 from restante_agent.types.outcomes import Ack, Reject
 from restante_agent.worker.actions import reject_result
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import remove_colors
 
 log = logging.getLogger("restante_agent")
@@ -102,7 +102,7 @@ class ChildProcess:
     def was_terminated(self) -> bool:
         return self._kill_timer is not None
 
-    def follow_lease(self, delivery: Delivery) -> None:
+    def follow_lease(self, delivery: WorkerDelivery) -> None:
         """Pause the command while the lease has run out, and terminate it if the delivery stops."""
         delivery.on_pause(self._set_paused)
         delivery.on_stop(lambda _: self.terminate())

@@ -22,7 +22,7 @@ from restante_agent.types.outcomes import (
 )
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.actions import make_failure
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import split_trace
 
 EX_UNAVAILABLE, EX_TEMPFAIL = 69, 75
@@ -41,14 +41,14 @@ class CommandHandler:
     added_fields: Mapping[str, object] = field(default_factory=dict, kw_only=True)
     secrets: Sequence[str] = field(default=(), kw_only=True)
 
-    def __call__(self, delivery: Delivery) -> Action:
+    def __call__(self, delivery: WorkerDelivery) -> Action:
         with self.wait_socket.watching(delivery.event.event_id) as command:
             action = self._run(delivery, command)
         if command.loop_reason and isinstance(action, AttemptFailed):
             return Reject(command.loop_reason)  # A retry would ask again.
         return action
 
-    def _run(self, delivery: Delivery, command: WatchedCommand) -> Action:
+    def _run(self, delivery: WorkerDelivery, command: WatchedCommand) -> Action:
         event = delivery.event
         text = (
             render_untrusted(event)
@@ -71,10 +71,10 @@ class CommandHandler:
             return make_failure("timeout", message, FailureOutcome.UNKNOWN, trace)
         return self._action_for_exit(delivery, child, code)
 
-    def _read_result(self, delivery: Delivery, child: ChildProcess) -> Action:
+    def _read_result(self, delivery: WorkerDelivery, child: ChildProcess) -> Action:
         return child.read_result(delivery.event.event_id)
 
-    def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
+    def _action_for_exit(self, delivery: WorkerDelivery, child: ChildProcess, code: int) -> Action:
         if code == 0:
             return self._read_result(delivery, child)
         if code == EX_TEMPFAIL:
@@ -92,7 +92,7 @@ class CommandHandler:
         return make_failure(name, message or _describe_exit(code), trace=trace)
 
 
-def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, str]:
+def _event_variables(delivery: WorkerDelivery, wait_socket: str | None) -> dict[str, str]:
     """Return the event's environment variables, omitting values that are null."""
     event = delivery.event
     variables: dict[str, object] = {

@@ -20,7 +20,7 @@ from restante_agent.types.outcomes import (
     AttemptFailed,
     FailureOutcome,
 )
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import has_stack_trace
 
 log = logging.getLogger("restante_agent")
@@ -42,7 +42,7 @@ class EventFilter:
     def __init__(
         self,
         command: str,
-        handler: Callable[[Delivery], Action],
+        handler: Callable[[WorkerDelivery], Action],
         *,
         environ: Mapping[str, str],
         delay_seconds: float,
@@ -60,7 +60,7 @@ class EventFilter:
         )
         self._handler = handler
 
-    def __call__(self, delivery: Delivery) -> Action:
+    def __call__(self, delivery: WorkerDelivery) -> Action:
         match self._test(delivery):
             case Ack(result=True):
                 return self._handler(delivery)
@@ -76,17 +76,17 @@ class EventFilter:
 class SkipCounter:
     """An event handler that counts the events that another one skips."""
 
-    def __init__(self, handler: Callable[[Delivery], Action]) -> None:
+    def __init__(self, handler: Callable[[WorkerDelivery], Action]) -> None:
         self._handler, self._lock, self.count = handler, Lock(), 0
 
-    def __call__(self, delivery: Delivery) -> Action:
+    def __call__(self, delivery: WorkerDelivery) -> Action:
         action = self._handler(delivery)
         with self._lock:
             self.count += delivery.skipped
         return action
 
 
-def skip_event(delivery: Delivery, explanation: str) -> Ack:
+def skip_event(delivery: WorkerDelivery, explanation: str) -> Ack:
     """Complete an event without its work. The log and the console show the explanation."""
     log.info("%s event_id=%s", escape_controls(explanation), delivery.event.event_id)
     delivery.skipped, delivery.run = True, RunReport(step=explanation, skipped=True)
@@ -96,7 +96,7 @@ def skip_event(delivery: Delivery, explanation: str) -> Ack:
 class _TestCommand(CommandHandler):
     """A command whose result is true for exit code 0, and false for exit code 1."""
 
-    def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
+    def _action_for_exit(self, delivery: WorkerDelivery, child: ChildProcess, code: int) -> Action:
         # Python and Node.js also exit with 1 when they crash.
         if code == 0 or (code == 1 and not has_stack_trace(child.error_text)):
             return Ack(code == 0)

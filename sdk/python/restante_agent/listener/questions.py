@@ -40,7 +40,7 @@ from restante_agent.types.inbox import Event
 from restante_agent.types.outcomes import Outage
 from restante_agent.types.publishing import DirectoryEntry, Publication
 from restante_agent.worker.actions import NO_ROOM_SECONDS
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 log = logging.getLogger("restante_agent")
 
@@ -127,7 +127,7 @@ class EventQuestions:
     asks the identical question, it takes over the first, so that the person answers only once.
     """
 
-    def __init__(self, inbox: ApprovalInbox, store: RecordStore, delivery: Delivery) -> None:
+    def __init__(self, inbox: ApprovalInbox, store: RecordStore, delivery: WorkerDelivery) -> None:
         self._delivery, self._store, self._event = delivery, store, delivery.event
         self._client = inbox.client
         self._question = inbox.build_question(delivery.event, "tool.approval", {})

@@ -51,7 +51,7 @@ from restante_agent.types.outcomes import (
 from restante_agent.types.publication_forms import (
     to_publications,
 )
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
 from restante_agent.worker.prefetch import RELEASE_DELAY_SECONDS
@@ -68,7 +68,7 @@ MAX_RELEASE_SECONDS = 300
 RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
 
-async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> Outcome:
+async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> Outcome:
     """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
 
     A refused result rejects the event, and a question to a full inbox postpones it. Any other
@@ -116,7 +116,7 @@ def find_failure(action: Action) -> AttemptFailed | None:
     return ending if isinstance(ending, AttemptFailed) else None
 
 
-async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> None:
+async def send_action(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> None:
     """Send the request for `action`."""
     event, generation, run = delivery.event, delivery.generation, delivery.run
     settlement = Settlement(event.event_id, generation, ending := get_ending(action), run)
@@ -179,7 +179,7 @@ def find_raised_outcome(error: BaseException) -> Action | None:
     return error if isinstance(error, Release | Ask | Reject) else None
 
 
-def action_for_result(delivery: Delivery, result: object) -> Action | None:
+def action_for_result(delivery: WorkerDelivery, result: object) -> Action | None:
     """Return the action for a handler's return value, or None if there is no lease to settle."""
     if result is None:
         return action_for_stop(delivery) if delivery.stop_seen else Ack()
@@ -201,7 +201,7 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
 
 
 def action_for_error(
-    delivery: Delivery, error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
+    delivery: WorkerDelivery, error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
 ) -> Action | None:
     """Return the action for an exception that a handler raised."""
     if isinstance(error, Stopped):
@@ -264,7 +264,7 @@ def reject_for_loop(error: BaseException) -> Reject | None:
     return None
 
 
-def action_for_stop(delivery: Delivery) -> Action | None:
+def action_for_stop(delivery: WorkerDelivery) -> Action | None:
     """Return the action for a handler that stopped when told: release the event if it is held."""
     has_lapsed = delivery.stop_reason in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED)
     if has_lapsed and delivery.has_blocked:
@@ -337,7 +337,7 @@ def _fail_invalid_action(message: str) -> AttemptFailed:
     return make_failure("handler_result", message)
 
 
-def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
+def _normalize_turn(delivery: WorkerDelivery, turn: Turn) -> Action:
     """Return the turn with exactly one ending, JSON values, and its memory as `MemoryWrite`s."""
     endings = [ending for ending in (turn.release, turn.reject) if ending is not None]
     if len(endings) + (turn.ack is not None) > 1:

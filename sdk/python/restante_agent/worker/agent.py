@@ -33,7 +33,7 @@ from restante_agent._internal.state_directory import consumer_name, state_direct
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.types.claims import Summary
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import Delivery, WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import (
     GIVE_UP_SECONDS,
@@ -336,7 +336,7 @@ class ThreadRuntime:
     async def run_io(self, function: Callable[[], None]) -> None:
         function()
 
-    def cancel_on_stop(self, delivery: Delivery) -> AbstractContextManager[None]:
+    def cancel_on_stop(self, delivery: WorkerDelivery) -> AbstractContextManager[None]:
         return nullcontext()  # A thread cannot be cancelled. The handler checks `delivery.stopped`.
 
     def shield(self) -> AbstractContextManager[None]:
@@ -387,7 +387,7 @@ class TaskRuntime:
     async def run_io(self, function: Callable[[], None]) -> None:
         await anyio.to_thread.run_sync(function)
 
-    def cancel_on_stop(self, delivery: Delivery) -> anyio.CancelScope:
+    def cancel_on_stop(self, delivery: WorkerDelivery) -> anyio.CancelScope:
         scope = anyio.CancelScope()
         delivery.on_stop(lambda _: scope.cancel())
         return scope
@@ -396,7 +396,7 @@ class TaskRuntime:
         return anyio.CancelScope(shield=True)
 
 
-def _call_in_new_context(handler: Callable[[Delivery], object], delivery: Delivery) -> object:
+def _call_in_new_context(handler: Callable[[Delivery], object], delivery: WorkerDelivery) -> object:
     """Give a handler its own context variables, without the cost of a task for each event."""
     context = copy_context()
     returned = context.run(handler, delivery)
@@ -406,7 +406,7 @@ def _call_in_new_context(handler: Callable[[Delivery], object], delivery: Delive
 
 @types.coroutine
 def _await_in_context(
-    awaitable: Any, context: Context, delivery: Delivery
+    awaitable: Any, context: Context, delivery: WorkerDelivery
 ) -> Generator[Any, Any, object]:
     steps = awaitable.__await__()
     resume: Callable[[Any], Any] = steps.send

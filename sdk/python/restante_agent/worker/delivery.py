@@ -25,8 +25,7 @@ class Delivery:
     `stopped` and returns None, the event is not acknowledged. Return ``Ack()`` if the work is done.
 
     Attributes:
-        event: The event, with its payload. ``delivery.payload`` is short for ``delivery.event.payload``,
-            and likewise for its other fields.
+        event: The event, with its `event_id`, `type`, `producer` and `attempts` (1 for the first).
         traceparent: The W3C Trace Context header to send to other services.
         progress: The last value passed to `report`, in this attempt or an earlier one.
         stop_reason: Why the handler should stop, or None.
@@ -35,35 +34,18 @@ class Delivery:
 
     """
 
-    def __init__(
-        self,
-        event: ClaimedEvent,
-        *,
-        claim_id: str = "",
-        monotonic: Callable[[], float] = elapsed_seconds,
-    ) -> None:
-        self.event = event
-        self.claim_id = claim_id  # Never save this, or an event that kills its worker could resume.
-        self.renewed_at = -math.inf  # When the last successful renewal was sent.
-        self.wants_renewal = self._is_paused = False
-        self._pause_listener: Callable[[bool], None] | None = None
-        self.traceparent = event.traceparent
+    def __init__(self, event: ClaimedEvent) -> None:
+        self.event, self.traceparent = event, event.traceparent
         self.progress: Mapping[str, Any] | None = event.progress
-        self.unsent_progress: Mapping[str, Any] | None = None
+        self.stop_reason: StopReason | None = None
+        self.skipped = self._stop_seen = False
         self._run: RunReport | None = None
         self._first_generation = event.claim_generation
-        self.sent_run: RunReport | None = None
-        self.stop_reason: StopReason | None = None
-        self.stop_seen = self.skipped = False
-        self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
-        self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
-        self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
-        self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
-        self._monotonic = monotonic
-        self._deadline = monotonic() + event.lease_remaining_ms / 1000
         self._lock = Lock()
         self._stop_event: Event | None = None  # Created on demand, because few handlers wait.
-        self._listeners: list[Callable[[StopReason], None]] = []
+
+    def __dir__(self) -> list[str]:
+        return list(object.__dir__(Delivery(self.event)))  # Without the worker's own members.
 
     def __str__(self) -> str:
         return str(self.event)
@@ -81,6 +63,11 @@ class Delivery:
 
         def __getitem__(self, key: object) -> Any:
             return self.event[key]  # Its error names the attribute to use.
+
+    @property
+    def payload(self) -> Any:
+        """The event's payload, which is a JSON object. Treat it as untrusted data."""
+        return self.event.payload
 
     @property
     def answer(self) -> Answer | None:
@@ -103,14 +90,9 @@ class Delivery:
         return self.event.fence
 
     @property
-    def lease_remaining_ms(self) -> int:
-        """The time left on the lease by the local clock, including renewals."""
-        return max(0, round((self._deadline - self._monotonic()) * 1000))
-
-    @property
     def stopped(self) -> bool:
         """Whether the handler should stop."""
-        self.stop_seen = self.stop_seen or self.stop_reason is not None
+        self._stop_seen = self._stop_seen or self.stop_reason is not None
         return self.stop_reason is not None
 
     @property
@@ -123,16 +105,6 @@ class Delivery:
     @run.setter
     def run(self, report: RunReport | None) -> None:
         self._run = report
-
-    @property
-    def unsent_run(self) -> RunReport | None:
-        """`run`, unless a renewal has already delivered it."""
-        return None if self.run == self.sent_run else self.run
-
-    @property
-    def can_pause(self) -> bool:
-        """Whether the handler has called `on_pause`."""
-        return self._pause_listener is not None
 
     def wait_stopped(self, timeout_seconds: float | None = None) -> bool:
         """Block until the handler should stop. Return False if the timeout passes first."""
@@ -167,7 +139,57 @@ class Delivery:
                 f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES}. Store"
                 " large state in the agent's memory."
             )
-        self.progress = self.unsent_progress = plain
+        self.progress = plain
+
+
+class WorkerDelivery(Delivery):
+    """A delivery with the state of its lease, which only the worker and the listener use."""
+
+    def __init__(
+        self,
+        event: ClaimedEvent,
+        *,
+        claim_id: str = "",
+        monotonic: Callable[[], float] = elapsed_seconds,
+    ) -> None:
+        super().__init__(event)
+        self.claim_id = claim_id  # Never save this, or an event that kills its worker could resume.
+        self.renewed_at = -math.inf  # When the last successful renewal was sent.
+        self.wants_renewal = self._is_paused = False
+        self._pause_listener: Callable[[bool], None] | None = None
+        self.unsent_progress: Mapping[str, Any] | None = None
+        self.sent_run: RunReport | None = None
+        self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
+        self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
+        self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
+        self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
+        self._monotonic = monotonic
+        self._deadline = monotonic() + event.lease_remaining_ms / 1000
+        self._listeners: list[Callable[[StopReason], None]] = []
+
+    def report(self, progress: object) -> None:
+        super().report(progress)
+        self.unsent_progress = self.progress
+
+    @property
+    def stop_seen(self) -> bool:
+        """Whether the handler has noticed that it should stop."""
+        return self._stop_seen
+
+    @property
+    def lease_remaining_ms(self) -> int:
+        """The time left on the lease by the local clock, including renewals."""
+        return max(0, round((self._deadline - self._monotonic()) * 1000))
+
+    @property
+    def unsent_run(self) -> RunReport | None:
+        """`run`, unless a renewal has already delivered it."""
+        return None if self.run == self.sent_run else self.run
+
+    @property
+    def can_pause(self) -> bool:
+        """Whether the handler has called `on_pause`."""
+        return self._pause_listener is not None
 
     def on_stop(self, listener: Callable[[StopReason], None]) -> None:
         """Call `listener` once when the handler should stop, or now if it already should."""

@@ -75,7 +75,7 @@ from restante_agent.worker.actions import (
     replace_release,
 )
 from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal, Position
 from restante_agent.worker.outage import HandlerStart
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
@@ -168,7 +168,9 @@ class Runtime(Protocol):
     def run_io(self, function: Callable[[], None]) -> Awaitable[None]:
         """Call a function that blocks on disk I/O."""
 
-    def cancel_on_stop(self, delivery: Delivery) -> AbstractContextManager[object, bool | None]:
+    def cancel_on_stop(
+        self, delivery: WorkerDelivery
+    ) -> AbstractContextManager[object, bool | None]:
         """Leave the block early when the delivery is stopped, if the runtime can do that."""
 
     def shield(self) -> AbstractContextManager[object, bool | None]:
@@ -181,7 +183,7 @@ class Worker:
     def __init__(
         self,
         client: AsyncApi,
-        handler: Callable[[Delivery], Any],
+        handler: Callable[[WorkerDelivery], Any],
         *,
         runtime: Runtime,
         state: WorkerState,
@@ -205,7 +207,7 @@ class Worker:
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()
         self._busy_slots = 0
-        self._waits: dict[Delivery, int] = {}  # The open `ask` calls of each running handler.
+        self._waits: dict[WorkerDelivery, int] = {}  # The open `ask` calls of each running handler.
         self._stream = NotificationListener(client, state)
 
     async def run(self) -> Summary:
@@ -227,7 +229,7 @@ class Worker:
         with self._state.changed:
             return Summary(**self._state.counts)
 
-    async def process(self, delivery: Delivery) -> None:
+    async def process(self, delivery: WorkerDelivery) -> None:
         """Handle one event unless it is in the journal, and pass the outcome to the settler."""
         with self._state.changed:
             if (start := self._state.outage.start_handler(delivery)) is None:
@@ -243,7 +245,7 @@ class Worker:
                 self._state.finish(delivery, Outcome.STOPPED)
 
     def _update_outage(
-        self, delivery: Delivery, start: HandlerStart, action: Action | None
+        self, delivery: WorkerDelivery, start: HandlerStart, action: Action | None
     ) -> Action | None:
         """Let a handler's action begin, extend or end an outage. Return the action to send."""
         state, ending = self._state, get_ending(action) if action else None
@@ -317,7 +319,7 @@ class Worker:
         probe = self._state.outage.probe
         return self._state.outage.due_at(probe_is_asking=bool(probe and self._waits.get(probe)))
 
-    def _keep_probe(self, deliveries: list[Delivery]) -> list[Delivery]:
+    def _keep_probe(self, deliveries: list[WorkerDelivery]) -> list[WorkerDelivery]:
         """Return the events to handle. In an outage, release all but the one to try."""
         state = self._state
         with state.changed:
@@ -336,7 +338,7 @@ class Worker:
         return self._config.concurrency + min(waiting, self._config.max_waiting) - self._busy_slots
 
     @contextmanager
-    def _waiting(self, delivery: Delivery) -> Iterator[None]:
+    def _waiting(self, delivery: WorkerDelivery) -> Iterator[None]:
         """Let another handler start while the handler of `delivery` is in the block."""
         if identify_process() != self._process:  # The handler forked, and this is its child.
             yield
@@ -355,7 +357,7 @@ class Worker:
             self._runtime.call_from_anywhere(partial(count, -1))
 
     @contextmanager
-    def _enter_handler(self, delivery: Delivery) -> Iterator[None]:
+    def _enter_handler(self, delivery: WorkerDelivery) -> Iterator[None]:
         """Tell the clients that are used in the block which event is being handled."""
         context = HandlerContext(delivery.event.event_id, partial(self._waiting, delivery))
         token = current_handler.set(context)
@@ -391,7 +393,7 @@ class Worker:
                 self._state.changed.notify_all()
         return replace(claim, events=tuple(others))
 
-    def _accept(self, claim: Claim) -> list[Delivery]:
+    def _accept(self, claim: Claim) -> list[WorkerDelivery]:
         """Return a claim's deliveries, with their journal entries, and track their leases."""
         deliveries = self._state.add_leases(claim)
         try:
@@ -407,7 +409,7 @@ class Worker:
             delivery.completed = completed.get(delivery.event.event_id)
         return deliveries
 
-    def _start_handlers(self, deliveries: list[Delivery], limit: int) -> None:
+    def _start_handlers(self, deliveries: list[WorkerDelivery], limit: int) -> None:
         """Start at least the first `limit` events of a claim, and let the others wait for a slot.
 
         After a stop, start none. The shutdown releases them.
@@ -421,7 +423,7 @@ class Worker:
             job = partial(self._guard, partial(self._run_slot, delivery))
             self._runtime.submit(job, busy_slots=busy_slots)
 
-    async def _run_slot(self, first: Delivery) -> None:
+    async def _run_slot(self, first: WorkerDelivery) -> None:
         """Process `first`, and then prefetched events until none is waiting."""
         state, prefetcher = self._state, self._prefetcher
         delivery, started_at = first, state.clock.monotonic()
@@ -455,7 +457,7 @@ class Worker:
         if prefetcher.waiting and (is_paused or prefetcher.release_at() <= now):
             self._settler.release_untried(prefetcher.take_all())
 
-    async def _run_handler(self, delivery: Delivery) -> Action | None:
+    async def _run_handler(self, delivery: WorkerDelivery) -> Action | None:
         """Call the handler and return what to send to the server, or None if the lease is gone."""
         if not delivery.lease_remaining_ms:  # The machine was suspended since the claim.
             delivery.stop(StopReason.LEASE_EXPIRED)

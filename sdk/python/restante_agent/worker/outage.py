@@ -24,7 +24,7 @@ from restante_agent.types.outcomes import (
     Outage,
 )
 from restante_agent.worker.backoff import format_now
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 log = logging.getLogger("restante_agent")
 
@@ -60,7 +60,7 @@ class OutageWait:
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.is_active = False
-        self.probe: Delivery | None = None
+        self.probe: WorkerDelivery | None = None
         self._monotonic = monotonic
         self._reason = ""
         self._since = self._probe_at = 0.0
@@ -76,18 +76,18 @@ class OutageWait:
             return self._probe_at
         return self._probe_at + (FIRST_WAIT_SECONDS if probe_is_asking else MAX_WAIT_SECONDS)
 
-    def start_probe(self, delivery: Delivery) -> None:
+    def start_probe(self, delivery: WorkerDelivery) -> None:
         """Record which event is being tried."""
         self.probe, self._probe_at = delivery, self._monotonic()
 
-    def start_handler(self, delivery: Delivery) -> HandlerStart | None:
+    def start_handler(self, delivery: WorkerDelivery) -> HandlerStart | None:
         """Return the value to pass on with the handler's result, or None if it must not start."""
         if self.is_active and delivery is not self.probe:
             return None
         return HandlerStart(self._step, self._monotonic())
 
     def record_outage(
-        self, delivery: Delivery, start: HandlerStart, reason: str, seconds: float | None
+        self, delivery: WorkerDelivery, start: HandlerStart, reason: str, seconds: float | None
     ) -> float | None:
         """Record that a handler reported an outage, and return the delay for its event, if any."""
         event_id, now = delivery.event.event_id, self._monotonic()
@@ -106,7 +106,9 @@ class OutageWait:
             self._probe_at = max(self._probe_at, now + seconds)
         return None
 
-    def record_result(self, delivery: Delivery, start: HandlerStart, ending: Ending | None) -> None:
+    def record_result(
+        self, delivery: WorkerDelivery, start: HandlerStart, ending: Ending | None
+    ) -> None:
         """Record any other end of a delivery. Only real work that acks or asks ends the wait."""
         self._reports.pop(delivery.event.event_id, None)
         if not self.is_active:

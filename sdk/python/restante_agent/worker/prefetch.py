@@ -12,7 +12,7 @@ from collections import deque
 
 from restante_agent.types.claims import ClaimedEvent
 from restante_agent.types.outcomes import Release
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 MAX_PREFETCH = 250
 """Four workers with full claims fit into the default `max_in_flight` of an agent."""
@@ -27,7 +27,7 @@ class Prefetcher:
     """Decides the `prefetch` of each claim, and holds the events that wait for a handler."""
 
     def __init__(self, *, enabled: bool) -> None:
-        self.waiting: deque[Delivery] = deque()
+        self.waiting: deque[WorkerDelivery] = deque()
         self._release_at = math.inf
         self._ceiling = MAX_PREFETCH if enabled else 0
         self._last_claimed = 0
@@ -56,7 +56,7 @@ class Prefetcher:
         """Return when the waiting events must be released, or infinity if there are none."""
         return self._release_at if self.waiting else math.inf
 
-    def take_all(self) -> list[Delivery]:
+    def take_all(self) -> list[WorkerDelivery]:
         """Remove and return the waiting events. The next claim prefetches nothing."""
         deliveries, self._last_claimed = list(self.waiting), 0
         self.waiting.clear()

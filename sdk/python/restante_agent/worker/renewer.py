@@ -25,7 +25,7 @@ from restante_agent.errors import (
 )
 from restante_agent.types.claims import Renew, Settlement, StopReason
 from restante_agent.worker.backoff import AccessLog
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.state import WorkerState
 
 log = logging.getLogger("restante_agent")
@@ -91,7 +91,7 @@ class LeaseRenewer:
             await self._resume(claim_id)
         self.check_leases()
 
-    async def renew(self, delivery: Delivery, client: AsyncApi | None = None) -> None:
+    async def renew(self, delivery: WorkerDelivery, client: AsyncApi | None = None) -> None:
         """Renew one lease with its unsent progress and run. Failures are logged, not raised."""
         event_id, progress = delivery.event.event_id, delivery.unsent_progress
         sent_at, run = self._state.clock.monotonic(), delivery.unsent_run
@@ -118,7 +118,7 @@ class LeaseRenewer:
             delivery.sent_run = run or delivery.sent_run
             self._on_renewed(delivery, renewed.sent_at, renewed.raw)
 
-    def plan_resumption(self, delivery: Delivery) -> None:
+    def plan_resumption(self, delivery: WorkerDelivery) -> None:
         """Treat a lease as run out, because the server has refused its generation."""
         state = self._state
         with state.changed:
@@ -199,7 +199,7 @@ class LeaseRenewer:
         with state.changed:
             state.changed.notify_all()
 
-    async def _renew_batch(self, batch: list[Delivery]) -> None:
+    async def _renew_batch(self, batch: list[WorkerDelivery]) -> None:
         sent_at, seconds = self._state.clock.monotonic(), self._lease_seconds
         renewals = [
             Settlement(
@@ -229,7 +229,9 @@ class LeaseRenewer:
                 else:
                     self.plan_resumption(delivery)
 
-    def _on_failure(self, error: RestanteError, batch: list[Delivery], sent_at: float) -> None:
+    def _on_failure(
+        self, error: RestanteError, batch: list[WorkerDelivery], sent_at: float
+    ) -> None:
         state, now = self._state, self._read_clock()
         if sent_at < self._woke_at:  # A request that a sleep has interrupted proves nothing.
             return
@@ -253,7 +255,9 @@ class LeaseRenewer:
         self._access.granted()
         self._state.downtime.record_success()
 
-    def _on_renewed(self, delivery: Delivery, since: float, result: Mapping[str, Any]) -> None:
+    def _on_renewed(
+        self, delivery: WorkerDelivery, since: float, result: Mapping[str, Any]
+    ) -> None:
         self._on_success()
         # The API guarantees only `status` in a batch result.
         seconds = result.get("lease_remaining_ms", self._lease_seconds * 1000) / 1000

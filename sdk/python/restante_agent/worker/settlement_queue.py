@@ -47,7 +47,7 @@ from restante_agent.worker.actions import (
     needs_more_scopes,
     settle_once,
 )
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.prefetch import make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
@@ -81,7 +81,7 @@ class Finished:
 
     """
 
-    delivery: Delivery
+    delivery: WorkerDelivery
     action: Action
     size: int
     send_at: float
@@ -115,7 +115,9 @@ class Settler:
         """The number of finished events that the next claim cannot carry."""
         return len(self._retries) + self._sending
 
-    async def settle(self, delivery: Delivery, action: Action, *, known: bool = False) -> None:
+    async def settle(
+        self, delivery: WorkerDelivery, action: Action, *, known: bool = False
+    ) -> None:
         """Queue a settlement, or send it now if it cannot be part of a batch.
 
         A successful result is journaled before the ack, so a lost ack does not repeat the work.
@@ -139,7 +141,7 @@ class Settler:
             if len(self._ready) == 1:  # `run` starts its timer.
                 state.changed.notify_all()
 
-    def release_untried(self, deliveries: Sequence[Delivery]) -> None:
+    def release_untried(self, deliveries: Sequence[WorkerDelivery]) -> None:
         """Release events that no handler has started, at once. The caller holds `changed`."""
         for delivery in deliveries:
             release = make_untried_release(delivery.event)

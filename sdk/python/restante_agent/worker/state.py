@@ -19,7 +19,7 @@ from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteErro
 from restante_agent.types.claims import Claim, ClaimedEvent, StopReason
 from restante_agent.types.outcomes import AttemptFailed
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Position
 from restante_agent.worker.lease_table import LeaseTable
 from restante_agent.worker.outage import OutageWait
@@ -79,7 +79,9 @@ class WorkerState:
         self.outage = OutageWait(clock.monotonic)
         self.leases = LeaseTable(random=random)
         self.lapsed_claims: set[str] = set()  # They may have attempts to get back, and no handler.
-        self.late_failures: dict[Delivery, AttemptFailed] = {}  # Unreported, and without a lease.
+        self.late_failures: dict[
+            WorkerDelivery, AttemptFailed
+        ] = {}  # Unreported, and without a lease.
         self.is_claiming = False
         self.counts: Counter[str] = Counter()
         self.head: Position | None = None  # The latest known head of the inbox.
@@ -89,9 +91,9 @@ class WorkerState:
         self.fatal_error: RestanteError | None = None
         self._waits_for_access = waits_for_access
 
-    def add_leases(self, claim: Claim) -> list[Delivery]:
+    def add_leases(self, claim: Claim) -> list[WorkerDelivery]:
         """Start tracking the events of a claim, and return their deliveries."""
-        create = partial(Delivery, claim_id=claim.claim_id, monotonic=self.clock.monotonic)
+        create = partial(WorkerDelivery, claim_id=claim.claim_id, monotonic=self.clock.monotonic)
         deliveries = [create(event) for event in claim.events]
         with self.changed:
             for delivery in deliveries:
@@ -105,7 +107,7 @@ class WorkerState:
             self.changed.notify_all()
         return deliveries
 
-    def resume_lease(self, delivery: Delivery, event: ClaimedEvent, claim: Claim) -> None:
+    def resume_lease(self, delivery: WorkerDelivery, event: ClaimedEvent, claim: Claim) -> None:
         """Let a delivery go on under the lease that `claim` has for `event`. Hold `changed`."""
         generation, seconds = event.claim_generation, event.lease_remaining_ms / 1000
         if generation != delivery.generation:
@@ -121,7 +123,7 @@ class WorkerState:
         return [item.event.event_id for item in deliveries if item.claim_id == claim_id]
 
     def finish(
-        self, delivery: Delivery, outcome: Outcome, failure: AttemptFailed | None = None
+        self, delivery: WorkerDelivery, outcome: Outcome, failure: AttemptFailed | None = None
     ) -> None:
         """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
         self._log_event("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)

@@ -16,7 +16,7 @@ from restante_agent.types.outcomes import (
     AttemptFailed,
 )
 from restante_agent.worker.actions import make_failure
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -25,7 +25,7 @@ class ResultCommand(CommandHandler):
 
     directory: Path
 
-    def deliver(self, delivery: Delivery, text: str) -> Action:
+    def deliver(self, delivery: WorkerDelivery, text: str) -> Action:
         """Run the command with a result, which is JSON text. An Ack has that result."""
         result, value = _json.RawJson(text.encode()), _json.loads(text)
         with tempfile.NamedTemporaryFile(dir=self.directory, suffix=".txt", delete=False) as file:
@@ -47,5 +47,5 @@ class ResultCommand(CommandHandler):
             return make_failure(code, message, action.outcome, output)
         return Ack(result) if isinstance(action, Ack) else action
 
-    def _read_result(self, delivery: Delivery, child: ChildProcess) -> Action:
+    def _read_result(self, delivery: WorkerDelivery, child: ChildProcess) -> Action:
         return Ack()

@@ -28,7 +28,7 @@ from restante_agent.types.outcomes import (
     Reject,
 )
 from restante_agent.worker.actions import action_for_result, reject_result
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 log = logging.getLogger("restante_agent")
 
@@ -50,14 +50,14 @@ class ResultHandler:
     run the command.
     """
 
-    handler: Callable[[Delivery], Action]
+    handler: Callable[[WorkerDelivery], Action]
     client: Client
     store: ResultStore
     question: str | None
     inbox: ApprovalInbox | None
     command: ResultCommand | None
 
-    def __call__(self, delivery: Delivery) -> Action:
+    def __call__(self, delivery: WorkerDelivery) -> Action:
         event, delivery.stops_if_superseded = delivery.event, True
         if (answer := event.answer) and _is_binding(answer):
             with _reporting_outages(delivery):
@@ -74,7 +74,7 @@ class ResultHandler:
             self.store.put(event, text)
             return self._deliver(delivery, text, ask_in=self.inbox)
 
-    def _follow_answer(self, delivery: Delivery, answer: Answer) -> Action:
+    def _follow_answer(self, delivery: WorkerDelivery, answer: Answer) -> Action:
         event_id, decision = delivery.event.event_id, _get_decision(answer)
         log.info("The question has ended decision=%s event_id=%s", decision, event_id)
         self.store.delete(event_id)  # The server has the result now.
@@ -94,7 +94,9 @@ class ResultHandler:
             f"not_confirmed: {ending} Nothing was delivered. Redrive the event to ask again."
         )
 
-    def _deliver(self, delivery: Delivery, text: str, *, ask_in: ApprovalInbox | None) -> Action:
+    def _deliver(
+        self, delivery: WorkerDelivery, text: str, *, ask_in: ApprovalInbox | None
+    ) -> Action:
         """Deliver a result, or ask about it instead if `ask_in` is given."""
         event, value, result = delivery.event, _json.loads(text), _json.RawJson(text.encode())
         if value is None or (isinstance(value, str) and not value.strip()):
@@ -128,7 +130,7 @@ class ResultHandler:
 
 
 @contextmanager
-def _reporting_outages(delivery: Delivery) -> Iterator[None]:
+def _reporting_outages(delivery: WorkerDelivery) -> Iterator[None]:
     """Run the steps after the handler, whose errors are not the event's fault."""
     delivery.on_pause(lambda _: None)  # Each step needs the lease, so a sleep needs no stop.
     try:
@@ -159,7 +161,7 @@ def _to_json_text(value: object) -> str:
     return _json.dumps(value).decode()
 
 
-def _skip(delivery: Delivery, result: object) -> Ack:
+def _skip(delivery: WorkerDelivery, result: object) -> Ack:
     """Complete an event so that the console tells it from one whose result was delivered."""
     delivery.run = replace(delivery.run or RunReport(), skipped=True)
     return Ack(result)

@@ -22,7 +22,7 @@ from restante_agent.listener.results.handler import ResultHandler
 from restante_agent.listener.results.store import ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types.outcomes import Action
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import WorkerDelivery
 
 COMMAND_TIMEOUT_SECONDS = 10 * 60
 APPROVAL_TIMEOUT_SECONDS = 12 * 60 * 60
@@ -78,7 +78,7 @@ class ResultOptions:
 
     def build_handler(
         self,
-        handler: Callable[[Delivery], Action],
+        handler: Callable[[WorkerDelivery], Action],
         connection: ConnectionSettings,
         client: Client,
         *,
