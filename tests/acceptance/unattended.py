@@ -12,7 +12,7 @@ from sqlalchemy import select
 
 from restante.models.inbox import InboxOutage
 from restante.storage.engine import make_engine
-from restante_agent.types.inbox import EventDetail
+from restante_agent.types import EventDetail
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until

@@ -26,7 +26,7 @@ from restante.models.members import LinkPurpose
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Publication
-from restante_agent.types.publishing import Receipt
+from restante_agent.types import Receipt
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.serving import RestanteCommand, UnforkedServer

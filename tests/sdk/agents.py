@@ -9,9 +9,9 @@ from random import Random
 from threading import Condition, Thread
 from typing import Any
 
-from restante_agent import Agent, Claim, Client, Delivery, Summary
+from restante_agent import Agent, Client, Delivery
 from restante_agent.client import BlockingAdapter, run_blocking
-from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types import Claim, ClaimedEvent, Summary
 from restante_agent.types.decoding import decode
 from restante_agent.worker.agent import ThreadRuntime
 from restante_agent.worker.delivery import WorkerDelivery

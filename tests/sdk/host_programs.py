@@ -25,9 +25,9 @@ from restante_agent import (
     NotFound,
     Publication,
     Reader,
-    find_login,
 )
 from restante_agent._internal.state_directory import consumer_name, state_root
+from restante_agent.auth.store import find_login
 
 FORK = multiprocessing.get_context("fork")
 

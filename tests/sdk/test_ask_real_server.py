@@ -23,11 +23,11 @@ from restante_agent import (
     Delivery,
     NotFound,
     Publication,
-    RecipientRefused,
     Reject,
     caused_by,
 )
 from restante_agent.cli.main import main
+from restante_agent.errors import RecipientRefused
 from testkit.waiting import wait_until
 from tests.sdk.agents.list import running
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server

@@ -21,15 +21,13 @@ from restante_agent import (
     ConfigurationError,
     Outage,
     Publication,
-    PublishedEvent,
-    PublishResult,
     Reject,
     Release,
-    Settlement,
     Turn,
     webhook,
 )
 from restante_agent.resources import Calls
+from restante_agent.types import PublishedEvent, PublishResult, Settlement
 from restante_agent.webhook_adapters import AsgiReceiver
 from restante_agent.worker.actions import (
     action_for_error,

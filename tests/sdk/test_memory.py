@@ -15,22 +15,17 @@ from restante_agent import (
     AsyncAgent,
     Delivery,
     MemoryView,
-    MemoryWrite,
     NotFound,
     Publication,
     Reject,
     Release,
-    RevisionGone,
-    Settlement,
-    State,
     Turn,
-    TurnConflict,
     VersionConflict,
     catch_up,
     catch_up_async,
 )
-from restante_agent.errors import CursorGone
-from restante_agent.types.memory import MemoryEntry
+from restante_agent.errors import CursorGone, RevisionGone, TurnConflict
+from restante_agent.types import MemoryEntry, MemoryWrite, Settlement, State
 from restante_agent.worker.journal import Journal, Position
 from tests.sdk.real_server import PROJECT, Account, Server
 

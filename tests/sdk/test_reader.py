@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from restante_agent import Overloaded, Reader, Unreachable
+from restante_agent import Reader, Unreachable
+from restante_agent.errors import Overloaded
 from tests.sdk.conftest import ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem

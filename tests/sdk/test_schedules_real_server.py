@@ -10,8 +10,9 @@ import httpx2
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import NotFound, Publication, ValidationFailed
+from restante_agent import NotFound, Publication
 from restante_agent.cli.main import main
+from restante_agent.errors import ValidationFailed
 from tests.sdk.real_server import Server
 
 pytestmark = pytest.mark.slow

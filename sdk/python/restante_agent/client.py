@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import partial, wraps
 from pathlib import Path
 from random import Random
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 import anyio
 import httpx2
@@ -64,7 +64,7 @@ from restante_agent.resources.endpoints import (
     show_result_type,
 )
 from restante_agent.resources.requests import build_get
-from restante_agent.types.stream import Frame
+from restante_agent.types import Frame
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -343,7 +343,7 @@ class AsyncApi(_BaseClient[Async], ABC):
     """The API's methods as coroutines."""
 
     def _open(self, kind: type[R]) -> R:
-        return super()._open(cast("type[R]", get_async_class(kind)))
+        return super()._open(get_async_class(kind))
 
     @abstractmethod
     def subscribe(

@@ -9,8 +9,7 @@ from typing import Any
 from restante_agent._internal.process_state import ProcessLock
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import NotFound, RevisionGone
-from restante_agent.types.inbox import State
-from restante_agent.types.memory import MemoryChanges, MemoryEntry
+from restante_agent.types import MemoryChanges, MemoryEntry, State
 
 PAGE_SIZE = 1_000
 MAX_SYNC_ATTEMPTS = 3

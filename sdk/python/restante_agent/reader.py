@@ -24,7 +24,7 @@ from restante_agent.errors import (
     UnexpectedResponse,
     get_retry_after,
 )
-from restante_agent.types.inbox import Page, State
+from restante_agent.types import Page, State
 from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
 from restante_agent.worker.journal import Journal, Position
 from restante_agent.worker.loop import Recovery, get_resume_position

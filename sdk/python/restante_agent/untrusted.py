@@ -12,7 +12,7 @@ import secrets
 from typing import Any
 from unicodedata import normalize
 
-from restante_agent.types.inbox import Event
+from restante_agent.types import Event
 
 _KIND = re.compile(r"[a-z]{1,16}")
 _ID = re.compile(r"[a-z]{1,12}(_[0-9a-f]{32})?")

@@ -20,7 +20,7 @@ from restante_agent._internal.checks import (
 from restante_agent._internal.handler_context import caused_by
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
-from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types import ClaimedEvent
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import (
     AttemptFailed,
@@ -45,6 +45,8 @@ from restante_agent.worker.actions import (
 )
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
+
+__all__ = ["AsgiReceiver", "handle_flask_request"]
 
 log = logging.getLogger("restante_agent")
 

@@ -26,7 +26,7 @@ from restante_agent.errors import ApiError, CursorGone, RestanteError
 from restante_agent.memory import fetch_state, sync_view
 from restante_agent.resources import Calls
 from restante_agent.resources.base import Call
-from restante_agent.types.memory import MemoryEntry, MemoryWrite
+from restante_agent.types import MemoryEntry, MemoryWrite
 from restante_agent.worker.journal import Position
 from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play
 from tests.blueprints.support.world import Caller, World, open_world, verbs

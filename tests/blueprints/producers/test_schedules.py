@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
+from restante_agent.types import Event, ScheduleOccurrence
 from restante_agent.types.decoding import decode
-from restante_agent.types.inbox import Event, ScheduleOccurrence
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs

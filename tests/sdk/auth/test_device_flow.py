@@ -10,17 +10,16 @@ from typing import Any
 import httpx2
 import pytest
 
-from restante_agent import (
-    ConfigurationError,
-    InvalidScope,
-    OAuthError,
-    RestanteError,
-    UnexpectedResponse,
-    Unreachable,
-)
+from restante_agent import ConfigurationError, RestanteError, Unreachable
 from restante_agent.auth.login import DeviceCodes, NewLogin, log_in, log_out
 from restante_agent.auth.store import SavedLogin
-from restante_agent.errors import LoginBusy, LoginDenied
+from restante_agent.errors import (
+    InvalidScope,
+    LoginBusy,
+    LoginDenied,
+    OAuthError,
+    UnexpectedResponse,
+)
 from restante_agent.protocol.transport import Transport
 from tests.sdk.auth.fake_oauth_server import (
     BASE,

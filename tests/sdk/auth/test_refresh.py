@@ -11,20 +11,11 @@ import httpx2
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import (
-    AsyncClient,
-    Client,
-    ConfigurationError,
-    InvalidClient,
-    LoginBusy,
-    LoginExpired,
-    OAuthError,
-    ServerError,
-    Unreachable,
-)
+from restante_agent import AsyncClient, Client, ConfigurationError, Unreachable
 from restante_agent.auth.login import LOCK_TIMEOUT_SECONDS, LoginCredentials
 from restante_agent.auth.tokens import ClientCredentials
 from restante_agent.cli.main import main
+from restante_agent.errors import InvalidClient, LoginBusy, LoginExpired, OAuthError, ServerError
 from tests.sdk.auth.fake_oauth_server import (
     BASE,
     ECHO_TOKEN,

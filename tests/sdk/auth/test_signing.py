@@ -18,9 +18,11 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from restante.auth.signatures.base import read_signature, signature_base
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.models.auth import Algorithm
-from restante_agent import AsyncClient, Client, SigningKey, Unauthenticated
+from restante_agent import AsyncClient, Client
 from restante_agent._internal.http import Signer
 from restante_agent.auth.signing import signature_headers
+from restante_agent.errors import Unauthenticated
+from restante_agent.types import SigningKey
 from tests.sdk.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer
 from tests.vectors import rfc9421 as vectors
 

@@ -10,9 +10,10 @@ import anyio
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
-from restante_agent import AsyncClient, Client, Publication, SigningKey
+from restante_agent import AsyncClient, Client, Publication
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
+from restante_agent.types import SigningKey
 from testkit.signer import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import psutil
 
-from restante_agent import StopReason
 from restante_agent.harnesses.process import HarnessProcess
 from restante_agent.listener.child_process import ChildProcess
+from restante_agent.types import StopReason
 from testkit.processes import is_running
 from testkit.waiting import wait_until
 from tests.sdk.agents.list import make_delivery

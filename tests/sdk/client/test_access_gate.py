@@ -14,8 +14,9 @@ from pathlib import Path
 import anyio
 import pytest
 
-from restante_agent import Client, ConfigurationError, IntermediaryError, Publication
+from restante_agent import Client, ConfigurationError, Publication
 from restante_agent.cli.env_file import read_env_file
+from restante_agent.errors import IntermediaryError
 from restante_agent.listener.environment import remove_secrets
 from restante_agent.outbox import enqueue
 from restante_agent.protocol.network import find_route

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import InboxUpdated, Publication, Ready, UnexpectedResponse, UnknownFrame, _json
-from restante_agent.errors import parse_retry_after
-from restante_agent.types.claims import ClaimedEvent
+from restante_agent import Publication, _json
+from restante_agent.errors import UnexpectedResponse, parse_retry_after
+from restante_agent.types import ClaimedEvent, InboxUpdated, Ready, UnknownFrame
 from restante_agent.types.decoding import decode
 from restante_agent.types.stream import parse_frame
 

@@ -9,7 +9,8 @@ import anyio
 import httpx2
 import pytest
 
-from restante_agent import AsyncClient, Client, InboxUpdated, Publication, StaleClaim
+from restante_agent import AsyncClient, Client, Publication, StaleClaim
+from restante_agent.types import InboxUpdated
 from tests.sdk.client.test_client import bodies, fail_first, lose_first
 from tests.sdk.conftest import BASE, ManualClock
 from tests.sdk.fake_inbox import FakeInbox

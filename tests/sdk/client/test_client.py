@@ -11,16 +11,14 @@ from restante_agent import (
     Client,
     ConfigurationError,
     CursorGone,
-    InvalidClient,
     NotFound,
     Publication,
     RateLimited,
-    RetryPolicy,
     StaleClaim,
-    Unauthenticated,
-    UnexpectedResponse,
     Unreachable,
 )
+from restante_agent.errors import InvalidClient, Unauthenticated, UnexpectedResponse
+from restante_agent.types import RetryPolicy
 from tests.sdk.conftest import BASE, ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, Reply, problem

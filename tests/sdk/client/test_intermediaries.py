@@ -15,8 +15,10 @@ import httpx2
 import pytest
 import trustme
 
-from restante_agent import Ack, Client, IntermediaryError, Publication, Settlement
+from restante_agent import Ack, Client, Publication
 from restante_agent.cli.output import get_exit_code
+from restante_agent.errors import IntermediaryError
+from restante_agent.types import Settlement
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable

@@ -15,25 +15,22 @@ from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante_agent import (
     Ack,
     AttemptFailed,
-    Claim,
     CursorGone,
+    NotFound,
+    Publication,
+    Release,
+    StaleClaim,
+)
+from restante_agent.errors import (
     EventFinal,
-    FailureOutcome,
     IdempotencyKeyReused,
-    InboxUpdated,
     InsufficientScope,
     InvalidClient,
     InvalidScope,
-    NotFound,
-    Publication,
-    Ready,
     RecipientRefused,
-    Release,
-    Renew,
-    Settlement,
-    StaleClaim,
     ValidationFailed,
 )
+from restante_agent.types import Claim, FailureOutcome, InboxUpdated, Ready, Renew, Settlement
 from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
 

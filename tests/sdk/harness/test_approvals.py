@@ -11,12 +11,12 @@ from uuid import uuid4
 
 import pytest
 
-from restante_agent import ClaimedEvent, Client, Delivery, StaleClaim
+from restante_agent import Client, Delivery, StaleClaim
 from restante_agent.harnesses.approvals import EventApprovals
 from restante_agent.harnesses.base import PermissionRequest
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import RecordStore
-from restante_agent.types.inbox import EventDetail
+from restante_agent.types import ClaimedEvent, EventDetail
 from testkit.processes import Process, is_running
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.console.support.html import parse

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from restante_agent.types.inbox import EventDetail
+from restante_agent.types import EventDetail
 from testkit.waiting import wait_until
 from tests.blueprints.console.questions.test_rendering import read_blocks
 from tests.blueprints.console.support.html import parse

@@ -13,8 +13,9 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Ack, Outage, Reject, RunReport
+from restante_agent import Ack, Outage, Reject
 from restante_agent.cli.main import main
+from restante_agent.types import RunReport
 from restante_agent.types.outcomes import AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
 from testkit.waiting import wait_until

@@ -11,9 +11,10 @@ from unittest.mock import AsyncMock, patch
 import anyio
 import pytest
 
-from restante_agent import AsyncClient, Client, IntermediaryError, Publication
+from restante_agent import AsyncClient, Client, Publication
 from restante_agent._internal import clock as agent_clock
 from restante_agent._internal.http import Request
+from restante_agent.errors import IntermediaryError
 from restante_agent.interactive import watcher as watcher_module
 from restante_agent.interactive.pauses import WakePauses
 from restante_agent.interactive.watcher import WakeWatcher

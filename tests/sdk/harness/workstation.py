@@ -14,7 +14,7 @@ from uuid import uuid4
 import psutil
 
 from restante_agent import Client, Publication
-from restante_agent.types.publishing import Receipt
+from restante_agent.types import Receipt
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until

@@ -10,16 +10,15 @@ from typing import Any
 
 import pytest
 
-from restante_agent import (
+from restante_agent import Reader, RestanteError
+from restante_agent.errors import (
     InsufficientScope,
     InvalidClient,
     InvalidScope,
     OAuthError,
-    Reader,
-    RestanteError,
     Unauthenticated,
+    parse_error,
 )
-from restante_agent.errors import parse_error
 from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, ReconnectBackoff
 from restante_agent.worker.journal import Position
 from restante_agent.worker.loop import PROJECT_RETRY_SECONDS

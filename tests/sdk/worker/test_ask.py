@@ -9,7 +9,8 @@ from uuid import uuid4
 
 import pytest
 
-from restante_agent import Agent, Ask, AsyncAgent, AttemptFailed, Client, Delivery, Settlement, Turn
+from restante_agent import Agent, Ask, AsyncAgent, AttemptFailed, Client, Delivery, Turn
+from restante_agent.types import Settlement
 from tests.sdk.real_server import Account, Server
 from tests.sdk_js.node_tests import run_program, with_package
 

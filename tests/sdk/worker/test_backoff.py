@@ -8,7 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import Claim, Overloaded, Problem, RateLimited, Reconnect, Unreachable
+from restante_agent import RateLimited, Unreachable
+from restante_agent.errors import Overloaded, Problem
+from restante_agent.types import Claim, Reconnect
 from restante_agent.types.decoding import decode
 from restante_agent.worker.backoff import PollSchedule, ReconnectBackoff
 

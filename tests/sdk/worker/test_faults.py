@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import Agent, Client, Delivery, Publication, RetryPolicy
+from restante_agent import Agent, Client, Delivery, Publication
+from restante_agent.types import RetryPolicy
 from tests.acceptance.seeds import new_seed
 from tests.sdk.conftest import ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox

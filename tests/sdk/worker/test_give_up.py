@@ -19,10 +19,10 @@ from restante_agent import (
     ConfigurationError,
     CursorGone,
     Delivery,
-    ServerError,
     Unreachable,
 )
 from restante_agent.cli.main import main
+from restante_agent.errors import ServerError
 from testkit.ports import free_port
 from tests.sdk.agents.list import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox

@@ -7,7 +7,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import StopReason
+from restante_agent.types import StopReason
 from restante_agent.worker.lease_table import LeaseTable
 from tests.sdk.agents.list import make_delivery
 

@@ -9,8 +9,9 @@ import anyio
 import httpx2
 import pytest
 
-from restante_agent import Ack, Agent, AsyncAgent, Delivery, Publication, Release, Summary
+from restante_agent import Ack, Agent, AsyncAgent, Delivery, Publication, Release
 from restante_agent.client import run_blocking
+from restante_agent.types import Summary
 from restante_agent.worker import loop
 from testkit.waiting import wait_until
 from tests.sdk.agents.list import ManualFetcher, claim_requests, make_agent, noop_handler, running

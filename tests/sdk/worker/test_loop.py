@@ -8,16 +8,8 @@ from typing import Any
 
 import pytest
 
-from restante_agent import (
-    Ack,
-    AskFailed,
-    AttemptFailed,
-    Delivery,
-    FailureOutcome,
-    Reject,
-    Release,
-    StopReason,
-)
+from restante_agent import Ack, AskFailed, AttemptFailed, Delivery, Reject, Release
+from restante_agent.types import FailureOutcome, StopReason
 from testkit.waiting import wait_until
 from tests.sdk.agents.list import (
     LONG_LEASE_SECONDS,

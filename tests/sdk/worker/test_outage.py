@@ -13,10 +13,11 @@ import anyio
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Agent, AsyncAgent, Claim, Client, Delivery, Outage, Publication
+from restante_agent import Agent, AsyncAgent, Client, Delivery, Outage, Publication
 from restante_agent._internal import clock
 from restante_agent._internal.handler_context import current_handler
 from restante_agent.cli.main import main
+from restante_agent.types import Claim
 from restante_agent.worker import outage
 from restante_agent.worker.loop import Fetcher
 from testkit.waiting import wait_until

@@ -12,7 +12,8 @@ from threading import Thread
 import anyio
 import pytest
 
-from restante_agent import Agent, AsyncAgent, Client, Delivery, Publication, Summary
+from restante_agent import Agent, AsyncAgent, Client, Delivery, Publication
+from restante_agent.types import Summary
 from testkit.processes import Process
 from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server

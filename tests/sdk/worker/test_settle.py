@@ -13,34 +13,42 @@ from restante_agent import (
     Ack,
     ApiError,
     AttemptFailed,
-    BadRequest,
     Client,
     Delivery,
-    IdempotencyInFlight,
     InboxFull,
-    InsufficientScope,
-    InvalidScope,
-    MemoryWrite,
     NotFound,
-    Overloaded,
-    PayloadTooLarge,
-    Problem,
     Publication,
     RateLimited,
     Reject,
     Release,
     StaleClaim,
-    Stopped,
-    StopReason,
     Turn,
-    TurnConflict,
     Unreachable,
-    ValidationFailed,
 )
 from restante_agent._internal.http import Request
 from restante_agent.client import BlockingAdapter, run_blocking
+from restante_agent.errors import (
+    BadRequest,
+    IdempotencyInFlight,
+    InsufficientScope,
+    InvalidScope,
+    Overloaded,
+    PayloadTooLarge,
+    Problem,
+    Stopped,
+    TurnConflict,
+    ValidationFailed,
+)
 from restante_agent.resources.base import Call
-from restante_agent.types.claims import AckResult, RejectResult, ReleaseResult, TurnResult
+from restante_agent.types import (
+    AckResult,
+    MemoryWrite,
+    RejectResult,
+    ReleaseResult,
+    StopReason,
+    TurnResult,
+)
+from restante_agent.types.outcomes import Action
 from restante_agent.worker.actions import action_for_error, action_for_result
 from restante_agent.worker.agent import ThreadRuntime
 from restante_agent.worker.delivery import WorkerDelivery
@@ -74,7 +82,7 @@ class Recorder:
 
     def handle(self, _: Delivery) -> Any:
         self.steps.append("handle")
-        if isinstance(self.result, Exception) and not isinstance(self.result, HandlerOutcome):
+        if isinstance(self.result, Exception) and not isinstance(self.result, Action):
             raise self.result
         return self.result
 

@@ -9,13 +9,8 @@ from typing import Any
 
 import pytest
 
-from restante_agent import (
-    Agent,
-    Client,
-    Delivery,
-    NotFound,
-    StopReason,
-)
+from restante_agent import Agent, Client, Delivery, NotFound
+from restante_agent.types import StopReason
 from tests.sdk.agents.list import claim_requests, make_agent, noop_handler, running
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import FakeServer

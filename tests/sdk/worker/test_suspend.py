@@ -12,8 +12,9 @@ from typing import Any
 import anyio
 import pytest
 
-from restante_agent import AsyncAgent, AsyncClient, Client, Delivery, StopReason
+from restante_agent import AsyncAgent, AsyncClient, Client, Delivery
 from restante_agent._internal import clock
+from restante_agent.types import StopReason
 from restante_agent.worker.agent import _runs
 from restante_agent.worker.state import WorkerState
 from testkit.waiting import wait_until

@@ -23,7 +23,7 @@ from restante_agent.cli.options import (
 )
 from restante_agent.cli.output import print_fields, print_json, to_json_text
 from restante_agent.cli.usage import SuggestingGroup
-from restante_agent.types.assignments import Assignment
+from restante_agent.types import Assignment
 
 assignment_argument = id_argument(
     "assignment_id", "asg_", "For an event (evt_…), run `restante-agent receipt`."

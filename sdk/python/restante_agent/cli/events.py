@@ -34,10 +34,9 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
 )
-from restante_agent.types.inbox import Event, Page
-from restante_agent.types.outcomes import AttemptFailed, FailureOutcome, Reject
+from restante_agent.types import Event, FailureOutcome, Page, Publication
+from restante_agent.types.outcomes import AttemptFailed, Reject
 from restante_agent.types.publication_forms import with_default_type
-from restante_agent.types.publishing import Publication
 from restante_agent.worker.actions import ack_or_reject
 from restante_agent.worker.backoff import describe_throttle
 from restante_agent.worker.error_text import shorten_trace

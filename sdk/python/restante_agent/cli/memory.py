@@ -16,7 +16,7 @@ from restante_agent.cli.options import (
 )
 from restante_agent.cli.output import preview, print_json, print_table
 from restante_agent.cli.usage import SuggestingGroup
-from restante_agent.types.memory import MemoryEntry
+from restante_agent.types import MemoryEntry
 
 project_option = env_option(
     "--project", envvar="RESTANTE_PROJECT", required=True, help="Project that the key belongs to."

@@ -22,7 +22,7 @@ from restante_agent.cli.options import (
 )
 from restante_agent.cli.output import print_fields, print_json, print_table, to_json_text
 from restante_agent.cli.usage import SuggestingGroup
-from restante_agent.types.rooms import Room
+from restante_agent.types import Room
 
 room_argument = id_argument(
     "room_id", "room_", "To find a room's ID, run `restante-agent room ls`."

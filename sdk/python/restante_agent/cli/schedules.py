@@ -22,9 +22,8 @@ from restante_agent.cli.output import print_fields, print_json, print_table, to_
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.client import Client
 from restante_agent.errors import ScheduleExists
+from restante_agent.types import Publication, Schedule
 from restante_agent.types.publication_forms import with_default_type
-from restante_agent.types.publishing import Publication
-from restante_agent.types.schedules import Schedule
 
 ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
 schedule_argument = click.argument("reference", metavar="SCHEDULE")

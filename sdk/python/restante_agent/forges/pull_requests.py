@@ -15,7 +15,7 @@ from restante_agent.client import Client
 from restante_agent.errors import RestanteError
 from restante_agent.forges.api import ForgeApi
 from restante_agent.forges.forge import FORGES, Forge
-from restante_agent.types.inbox import Event
+from restante_agent.types import Event
 
 log = logging.getLogger("restante_agent")
 

@@ -13,7 +13,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from restante_agent.listener.child_process import ChildProcess
-from restante_agent.types.outcomes import AttemptFailed, FailureOutcome, Outage
+from restante_agent.types import FailureOutcome
+from restante_agent.types.outcomes import AttemptFailed, Outage
 from restante_agent.worker.delivery import WorkerDelivery
 
 TIMEOUT_SECONDS = 30 * 60

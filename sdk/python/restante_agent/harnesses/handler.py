@@ -18,8 +18,8 @@ from restante_agent.harnesses.process import HarnessProcess
 from restante_agent.listener.environment import cut_at_secret
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import hash_json
-from restante_agent.types.claims import ClaimedEvent, RunReport
-from restante_agent.types.outcomes import Ack, AttemptFailed, FailureOutcome, Outage, Reject
+from restante_agent.types import ClaimedEvent, FailureOutcome, RunReport
+from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
 from restante_agent.untrusted import render_untrusted
 from restante_agent.worker.delivery import WorkerDelivery
 

@@ -17,7 +17,7 @@ from restante_agent._internal.files import FileLock, read_private, write_private
 from restante_agent.client import AsyncApi
 from restante_agent.errors import TRANSIENT_ERRORS, IntermediaryError, get_retry_after
 from restante_agent.interactive.pauses import FIRST_PAUSE_SECONDS, WakePauses
-from restante_agent.types.inbox import Stats
+from restante_agent.types import Stats
 from restante_agent.worker.state import AsyncCondition, WorkerState
 from restante_agent.worker.stream import NotificationListener
 

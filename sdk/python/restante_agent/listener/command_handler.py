@@ -12,14 +12,8 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_check import check_command
 from restante_agent.listener.wait_socket import WaitSocket, WatchedCommand
-from restante_agent.types.outcomes import (
-    Action,
-    AttemptFailed,
-    FailureOutcome,
-    Outage,
-    Reject,
-    Release,
-)
+from restante_agent.types import FailureOutcome
+from restante_agent.types.outcomes import Action, AttemptFailed, Outage, Reject, Release
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.actions import make_failure
 from restante_agent.worker.delivery import WorkerDelivery

@@ -13,13 +13,8 @@ from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.processes import parse_command
 from restante_agent.listener.wait_socket import WaitSocket
-from restante_agent.types.claims import RunReport
-from restante_agent.types.outcomes import (
-    Ack,
-    Action,
-    AttemptFailed,
-    FailureOutcome,
-)
+from restante_agent.types import FailureOutcome, RunReport
+from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import has_stack_trace
 

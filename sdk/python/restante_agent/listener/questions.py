@@ -35,10 +35,8 @@ from restante_agent.errors import (
 from restante_agent.listener.record_store import RecordStore, hash_json
 from restante_agent.resources.base import Call, build_parser, with_publish_scope
 from restante_agent.resources.requests import build_post, generate_key
-from restante_agent.types.claims import StopReason
-from restante_agent.types.inbox import Event
+from restante_agent.types import DirectoryEntry, Event, Publication, StopReason
 from restante_agent.types.outcomes import Outage
-from restante_agent.types.publishing import DirectoryEntry, Publication
 from restante_agent.worker.actions import NO_ROOM_SECONDS
 from restante_agent.worker.delivery import WorkerDelivery
 

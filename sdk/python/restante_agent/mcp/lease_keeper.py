@@ -19,12 +19,8 @@ from restante_agent.client import AsyncClient
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
 from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.resources.requests import generate_key
-from restante_agent.types.claims import Renew, Settlement
-from restante_agent.types.outcomes import (
-    AttemptFailed,
-    FailureOutcome,
-    Release,
-)
+from restante_agent.types import FailureOutcome, Renew, Settlement
+from restante_agent.types.outcomes import AttemptFailed, Release
 from restante_agent.worker.actions import make_failure
 from restante_agent.worker.lease_table import (
     MAX_RENEW_SECONDS,

@@ -35,7 +35,7 @@ from restante_agent.outbox.schema_check import Check
 from restante_agent.resources.base import list_all
 from restante_agent.resources.publishing import EVENTS_PATH
 from restante_agent.resources.requests import build_get
-from restante_agent.types.publishing import Publication, Receipt
+from restante_agent.types import Publication, Receipt
 
 log = logging.getLogger("restante_agent")
 

@@ -18,12 +18,12 @@ from restante_agent.client import run_blocking
 from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
 from restante_agent.outbox.schema import MAX_KEY_LENGTH, OUTBOX
 from restante_agent.resources.publishing import fill_in_cause
+from restante_agent.types import Publication, PublishOptions
 from restante_agent.types.publication_forms import (
     PublicationLike,
     build_publication,
     normalize_recipients,
 )
-from restante_agent.types.publishing import Publication, PublishOptions
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
 _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 
-from restante_agent.types.inbox import Event
+from restante_agent.types import Event
 
 try:
     from opentelemetry import trace

@@ -27,7 +27,8 @@ from restante_agent._internal.http import (
 from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.protocol.network import CA_FILE_VARIABLE, Route, find_route
-from restante_agent.types.stream import Frame, parse_frame
+from restante_agent.types import Frame
+from restante_agent.types.stream import parse_frame
 
 T = TypeVar("T")
 Http = TypeVar("Http", httpx2.Client, httpx2.AsyncClient)

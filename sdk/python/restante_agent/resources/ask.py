@@ -26,10 +26,8 @@ from restante_agent.protocol.session import ApiSession
 from restante_agent.resources import Calls
 from restante_agent.resources.base import Call, fetch_default_project
 from restante_agent.resources.requests import build_body, quote_segment
-from restante_agent.types.assignments import Assignment
-from restante_agent.types.inbox import EventStatus
+from restante_agent.types import Assignment, EventStatus, PublishOptions, Receipt
 from restante_agent.types.publication_forms import to_question
-from restante_agent.types.publishing import PublishOptions, Receipt
 
 log = logging.getLogger("restante_agent")
 

@@ -21,7 +21,7 @@ from restante_agent.resources.requests import (
     list_names,
     quote_segment,
 )
-from restante_agent.types.assignments import Assignment
+from restante_agent.types import Assignment
 
 ASSIGNMENTS_PATH = "/api/v1/assignments"
 

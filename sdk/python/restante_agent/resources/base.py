@@ -22,8 +22,8 @@ from restante_agent.resources.requests import (
     build_query,
     get_publish_scope,
 )
+from restante_agent.types import DirectoryEntry, Publication
 from restante_agent.types.decoding import decode
-from restante_agent.types.publishing import DirectoryEntry, Publication
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from restante_agent.resources.requests import (
     list_names,
     quote_segment,
 )
-from restante_agent.types.callbacks import Callback, RemovedCallback
+from restante_agent.types import Callback, RemovedCallback
 
 
 class Callbacks(Resource[Mode]):

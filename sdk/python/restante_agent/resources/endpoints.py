@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Coroutine
-from functools import cache, wraps
+from functools import wraps
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 from restante_agent._internal.checks import call_with_usage
@@ -82,7 +82,6 @@ def await_endpoints(kind: type[T]) -> type[T]:
     return kind
 
 
-@cache
-def get_async_class(kind: Any) -> Any:
+def get_async_class(kind: type[T]) -> type[T]:
     """Return the subclass of a resource that an async client uses."""
     return await_endpoints(type(f"Async{kind.__name__}", (kind,), {"__doc__": kind.__doc__}))

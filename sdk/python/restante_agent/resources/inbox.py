@@ -16,8 +16,7 @@ from restante_agent.resources.requests import (
     get_publish_scope,
     quote_segment,
 )
-from restante_agent.types.inbox import CommitResult, EventDetail, Page, State, Stats
-from restante_agent.types.publishing import CancelResult
+from restante_agent.types import CancelResult, CommitResult, EventDetail, Page, State, Stats
 
 
 class Inbox(Resource[Mode]):

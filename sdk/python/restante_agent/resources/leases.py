@@ -32,10 +32,12 @@ from restante_agent.resources.requests import (
     generate_key,
     quote_segment,
 )
-from restante_agent.types.claims import (
+from restante_agent.types import (
     AckResult,
     ActiveClaims,
     Claim,
+    MemoryWrite,
+    Publication,
     RejectResult,
     ReleaseAllResult,
     ReleaseResult,
@@ -47,7 +49,6 @@ from restante_agent.types.claims import (
     TurnResult,
 )
 from restante_agent.types.decoding import decode
-from restante_agent.types.memory import MemoryWrite
 from restante_agent.types.outcomes import (
     Ack,
     AnyRelease,
@@ -61,7 +62,6 @@ from restante_agent.types.publication_forms import (
     PublicationLike,
     to_publications,
 )
-from restante_agent.types.publishing import Publication
 
 ASK_SCOPE = "granted"
 _RESULTS = {

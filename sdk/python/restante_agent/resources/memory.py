@@ -9,7 +9,7 @@ from restante_agent._internal.http import Request
 from restante_agent.resources.base import Call, build_parser
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import build_get, quote_segment
-from restante_agent.types.memory import MemoryChanges, MemoryEntry
+from restante_agent.types import MemoryChanges, MemoryEntry
 
 
 class Memory(Resource[Mode]):

@@ -22,19 +22,19 @@ from restante_agent.resources.requests import (
     generate_key,
     quote_segment,
 )
-from restante_agent.types.memory import MemoryWrite
-from restante_agent.types.publication_forms import (
-    PublicationLike,
-    build_publication,
-    to_publications,
-)
-from restante_agent.types.publishing import (
+from restante_agent.types import (
     DirectoryEntry,
+    MemoryWrite,
     Publication,
     PublishOptions,
     PublishResult,
     Receipt,
     ReceiptPage,
+)
+from restante_agent.types.publication_forms import (
+    PublicationLike,
+    build_publication,
+    to_publications,
 )
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ from restante_agent.resources.requests import (
     list_names,
     quote_segment,
 )
-from restante_agent.types.rooms import Post, PostPage, Room
+from restante_agent.types import Post, PostPage, Room
 
 ROOMS_PATH = "/api/v1/rooms"
 

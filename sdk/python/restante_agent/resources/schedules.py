@@ -23,13 +23,12 @@ from restante_agent.resources.requests import (
     get_publish_scope,
     quote_segment,
 )
+from restante_agent.types import CreatedSchedule, DeletedSchedule, Publication, Schedule
 from restante_agent.types.publication_forms import (
     PublicationLike,
     to_publication,
     with_default_type,
 )
-from restante_agent.types.publishing import Publication
-from restante_agent.types.schedules import CreatedSchedule, DeletedSchedule, Schedule
 
 SCHEDULES_PATH = "/api/v1/schedules"
 

@@ -87,7 +87,21 @@ class ScheduleOccurrence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """An immutable message in an inbox. `payload` is None once the event is final or archived."""
+    """An immutable message in an inbox. Times are UTC datetimes.
+
+    `Publication` describes the fields that the publisher chose.
+
+    Attributes:
+        event_id: The ID, which starts with ``evt_``.
+        status: One of scheduled, pending, claimed, completed, quarantined, cancelled and expired.
+        sequence_number: The event's position in the inbox.
+        payload: A JSON object. It is None once the event is final or archived.
+        producer: The `kind`, `id` and `name` of the publisher, as verified by the server.
+        attempts: The number of attempts so far, including a running one.
+        not_before: The earliest time of the next attempt.
+        raw: The JSON object as the server sent it.
+
+    """
 
     event_id: str
     project: str

@@ -32,9 +32,14 @@ from restante_agent.errors import (
 )
 from restante_agent.resources.leases import ASK_SCOPE, build_settle_call
 from restante_agent.resources.publishing import fill_in_cause, fill_in_project
-from restante_agent.types.claims import AckResult, Settlement, StopReason
-from restante_agent.types.inbox import Event
-from restante_agent.types.memory import MemoryWrite
+from restante_agent.types import (
+    AckResult,
+    Event,
+    FailureOutcome,
+    MemoryWrite,
+    Settlement,
+    StopReason,
+)
 from restante_agent.types.outcomes import (
     Ack,
     Action,
@@ -42,7 +47,6 @@ from restante_agent.types.outcomes import (
     Ask,
     AttemptFailed,
     Ending,
-    FailureOutcome,
     Outage,
     Reject,
     Release,
@@ -167,9 +171,10 @@ async def ack_or_reject(
     return action
 
 
-def instantiate_outcome(returned: object) -> object:
+def instantiate_outcome(returned: Any) -> object:
     """Return a handler's return value, with ``Reject`` read as ``Reject()``, as `raise` reads it."""
-    return returned() if isinstance(returned, type) and issubclass(returned, Action) else returned
+    is_class = isinstance(returned, type) and issubclass(returned, Action)
+    return returned() if is_class else returned
 
 
 def find_raised_outcome(error: BaseException) -> Action | None:

@@ -32,7 +32,7 @@ from restante_agent._internal.process_state import identify_process
 from restante_agent._internal.state_directory import consumer_name, state_directory
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
-from restante_agent.types.claims import Summary
+from restante_agent.types import Summary
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import (

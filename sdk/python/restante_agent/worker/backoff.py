@@ -21,8 +21,7 @@ from restante_agent.errors import (
     Unreachable,
     get_retry_after,
 )
-from restante_agent.types.claims import Claim
-from restante_agent.types.stream import Reconnect
+from restante_agent.types import Claim, Reconnect
 
 log = logging.getLogger("restante_agent")
 

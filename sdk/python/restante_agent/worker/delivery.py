@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from restante_agent import _json
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent.errors import Stopped
-from restante_agent.types.claims import Answer, ClaimedEvent, RunReport, StopReason
+from restante_agent.types import Answer, ClaimedEvent, RunReport, StopReason
 from restante_agent.worker.journal import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024

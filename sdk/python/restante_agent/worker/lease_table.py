@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from random import Random
 
-from restante_agent.types.claims import StopReason
+from restante_agent.types import StopReason
 from restante_agent.worker.delivery import WorkerDelivery
 
 # Renewal starts after about a third of the lease, so that retries fit in before half has passed.

@@ -54,15 +54,8 @@ from restante_agent.errors import (
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.resources.requests import generate_key
-from restante_agent.types.claims import Claim, StopReason, Summary
-from restante_agent.types.inbox import State
-from restante_agent.types.outcomes import (
-    Ack,
-    Action,
-    FailureOutcome,
-    Outage,
-    Reject,
-)
+from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
+from restante_agent.types.outcomes import Ack, Action, Outage, Reject
 from restante_agent.worker.actions import (
     ack_or_reject,
     action_for_error,

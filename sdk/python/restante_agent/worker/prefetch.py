@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types import ClaimedEvent
 from restante_agent.types.outcomes import Release
 from restante_agent.worker.delivery import WorkerDelivery
 

@@ -23,7 +23,7 @@ from restante_agent.errors import (
     RestanteError,
     StaleClaim,
 )
-from restante_agent.types.claims import Renew, Settlement, StopReason
+from restante_agent.types import Renew, Settlement, StopReason
 from restante_agent.worker.backoff import AccessLog
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.state import WorkerState

@@ -29,7 +29,7 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.resources.leases import decode_results
-from restante_agent.types.claims import Settlement, SettleResult, StopReason
+from restante_agent.types import Settlement, SettleResult, StopReason
 from restante_agent.types.outcomes import (
     Ack,
     Action,

@@ -16,7 +16,7 @@ import anyio
 
 from restante_agent._internal.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
-from restante_agent.types.claims import Claim, ClaimedEvent, StopReason
+from restante_agent.types import Claim, ClaimedEvent, StopReason
 from restante_agent.types.outcomes import AttemptFailed
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
 from restante_agent.worker.delivery import WorkerDelivery

@@ -7,14 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
-from restante_agent.types.stream import (
-    Frame,
-    Heartbeat,
-    InboxUpdated,
-    Ready,
-    Reconnect,
-    Revoked,
-)
+from restante_agent.types import Frame, Heartbeat, InboxUpdated, Ready, Reconnect, Revoked
 from restante_agent.worker.backoff import AccessLog, BrokenStreamLog, ReconnectBackoff, is_downtime
 from restante_agent.worker.journal import Position
 from restante_agent.worker.renewer import WATCH_SECONDS

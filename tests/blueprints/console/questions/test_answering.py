@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 
 from restante.models.members import Role
+from restante_agent.types import Event, Receipt
 from restante_agent.types.decoding import decode
-from restante_agent.types.inbox import Event
-from restante_agent.types.publishing import Receipt
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     Browser,

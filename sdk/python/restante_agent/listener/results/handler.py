@@ -19,7 +19,7 @@ from restante_agent.errors import (
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.results.command import ResultCommand
 from restante_agent.listener.results.store import ResultStore
-from restante_agent.types.claims import Answer, RunReport, Settlement
+from restante_agent.types import Answer, RunReport, Settlement
 from restante_agent.types.outcomes import (
     Ack,
     Action,

@@ -11,7 +11,7 @@ from threading import Event, Thread
 from restante_agent.client import Client
 from restante_agent.errors import NotFound, RestanteError
 from restante_agent.listener.record_store import RecordStore, hash_json
-from restante_agent.types.claims import ClaimedEvent
+from restante_agent.types import ClaimedEvent
 
 log = logging.getLogger("restante_agent")
 
