@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+
+from restante_agent.types.decoding import ApiObject
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,7 +21,7 @@ class RoutingDecision:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Assignment:
+class Assignment(ApiObject):
     """A task that the server routes to one of several agents.
 
     Attributes:
@@ -45,4 +47,3 @@ class Assignment:
     created_at: datetime | None = None
     deadline_at: datetime | None = None
     ended_at: datetime | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+
+from restante_agent.types.decoding import ApiObject
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Callback:
+class Callback(ApiObject):
     """A URL to which the server posts an agent's events. The API calls it a callback.
 
     Attributes:
@@ -23,7 +23,6 @@ class Callback:
     status: str
     status_reason: str | None = None
     projects: tuple[str, ...] | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
 from restante_agent.errors import ApiError
+from restante_agent.types.decoding import ApiObject
 from restante_agent.types.inbox import AnsweredBy, Event
 from restante_agent.types.memory import MemoryEntry
 from restante_agent.types.outcomes import (
@@ -23,7 +24,7 @@ _MAX_RUN_NUMBER = 10**12
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class Answer(ApiObject):
     """How the question of a handler's `Ask` has ended.
 
     Attributes:
@@ -44,7 +45,6 @@ class Answer:
     answered_by: AnsweredBy | None = None
     question: Mapping[str, Any] | None = None
     redriven: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +70,7 @@ class ClaimedEvent(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Claim:
+class Claim(ApiObject):
     """The response to a claim.
 
     Attributes:
@@ -93,16 +93,14 @@ class Claim:
     reason: str | None = None
     spent: bool = False
     sent_at: float = 0.0
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ActiveClaims:
+class ActiveClaims(ApiObject):
     """A consumer's active leases."""
 
     events: tuple[ClaimedEvent, ...]
     sent_at: float = 0.0
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,36 +169,33 @@ class Settlement:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AckResult:
+class AckResult(ApiObject):
     """The response to an ack."""
 
     event_id: str
     status: str = "completed"
     completed_at: datetime | None = None
     cancel_requested: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReleaseResult:
+class ReleaseResult(ApiObject):
     """The response to a release. `status` is pending, quarantined or cancelled."""
 
     status: str
     not_before: datetime | None = None
     question_id: str | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RejectResult:
+class RejectResult(ApiObject):
     """The response to a reject."""
 
     status: str = "quarantined"
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RenewResult:
+class RenewResult(ApiObject):
     """The response to a renewal. If `cancel_requested` is true, stop; an ack is still accepted."""
 
     lease_remaining_ms: int
@@ -209,30 +204,27 @@ class RenewResult:
     superseded: bool = False
     deadline_passed: bool = False
     sent_at: float = 0.0
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReleaseAllResult:
+class ReleaseAllResult(ApiObject):
     """The response to `Client.leases.release_all`. `released` is None if the server did not count."""
 
     released: int | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SettleResult:
+class SettleResult(ApiObject):
     """The result of one settlement. It has `status` on success and `error` on failure."""
 
     event_id: str
     status: str | None = None
     error: ApiError | None = None
     question_id: str | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TurnResult:
+class TurnResult(ApiObject):
     """The response to a turn, by part. `replayed` is true if the call was a repeat."""
 
     ack: tuple[AckResult, ...] = ()
@@ -241,7 +233,6 @@ class TurnResult:
     memory: tuple[MemoryEntry, ...] = ()
     publish: tuple[PublishedEvent, ...] = ()
     replayed: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 class StopReason(StrEnum):

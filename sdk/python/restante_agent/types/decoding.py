@@ -17,6 +17,13 @@ T = TypeVar("T")
 Decoder = Callable[[Any], Any]
 
 
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ApiObject:
+    """A response, or a part of one. `raw` is the JSON object as the server sent it."""
+
+    raw: Mapping[str, Any] = dataclasses.field(default_factory=dict, repr=False, compare=False)
+
+
 def decode(kind: type[T], fields: Any, extra: Mapping[str, Any] | None = None) -> T:
     """Build a dataclass with slots from a JSON object. Values in `extra` take precedence.
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from restante_agent._json import escape_controls
-from restante_agent.types.decoding import decode
+from restante_agent.types.decoding import ApiObject, decode
 from restante_agent.types.memory import MemoryEntry
 
 _MAX_PAYLOAD_PREVIEW = 200
@@ -86,7 +86,7 @@ class ScheduleOccurrence:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Event:
+class Event(ApiObject):
     """An immutable message in an inbox. Times are UTC datetimes.
 
     `Publication` describes the fields that the publisher chose.
@@ -132,7 +132,6 @@ class Event:
     """Set if a schedule published the event."""
     progress: Mapping[str, Any] | None = None
     """The last progress that a renewal reported. Set in claims and in `Client.events.get`."""
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def delivery_report(self) -> DeliveryReport | None:
@@ -182,7 +181,7 @@ class EventDetail(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Page:
+class Page(ApiObject):
     """A page of events. Save `next_cursor` and `epoch` after you have processed the events."""
 
     events: tuple[Event, ...]
@@ -192,20 +191,18 @@ class Page:
     claimable: int = 0
     next_poll_ms: int | None = None
     etag: str | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CommitResult:
+class CommitResult(ApiObject):
     """The number of events that a commit completed. If `has_more` is true, commit again."""
 
     completed: int
     has_more: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stats:
+class Stats(ApiObject):
     """An inbox's counts. Each count is exact up to 10,000."""
 
     pending: int
@@ -221,11 +218,10 @@ class Stats:
     throttled_until: datetime | None = None
     last_seen_at: datetime | None = None
     last_claimed_at: datetime | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class State:
+class State(ApiObject):
     """A snapshot to resume from, at first start or after `CursorGone`.
 
     Read events after `cursor`, and memory changes after `memory_revision`. `memory` holds only the
@@ -239,4 +235,3 @@ class State:
     memory_revision: int | None = None
     claimable: int | None = None
     next_page_token: str | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

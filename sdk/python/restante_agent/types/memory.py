@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from restante_agent.types.decoding import ApiObject
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryEntry:
+class MemoryEntry(ApiObject):
     """A memory key and its value. If `deleted` is true, this version deleted the key.
 
     Versions are unique within an agent's memory, and a higher version is always newer.
@@ -21,17 +22,15 @@ class MemoryEntry:
     value: Any = None
     deleted: bool = False
     updated_at: datetime | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MemoryChanges:
+class MemoryChanges(ApiObject):
     """Changed keys, oldest write first. Request the next page after `memory_revision`."""
 
     entries: tuple[MemoryEntry, ...]
     memory_revision: int
     has_more: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

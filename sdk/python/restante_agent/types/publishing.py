@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from restante_agent import _json
+from restante_agent.types.decoding import ApiObject
 from restante_agent.types.inbox import AnsweredBy
 
 
@@ -134,13 +135,12 @@ class PublishedEvent:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PublishResult:
+class PublishResult(ApiObject):
     """The events of one publish call, in order. `replayed` is true if the call was a repeat."""
 
     events: tuple[PublishedEvent, ...]
     idempotency_key: str = ""
     replayed: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def event_id(self) -> str:
@@ -165,7 +165,7 @@ class PublishResult:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Receipt:
+class Receipt(ApiObject):
     """The producer's view of an event. Timestamps are in `raw`."""
 
     event_id: str
@@ -186,29 +186,26 @@ class Receipt:
     last_error: Mapping[str, Any] | None = None
     resumable: bool = False
     """The event is quarantined, but its worker may only be asleep and can still complete it."""
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReceiptPage:
+class ReceiptPage(ApiObject):
     """A page of receipts. `next_page_token` is None on the last page."""
 
     events: tuple[Receipt, ...]
     next_page_token: str | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CancelResult:
+class CancelResult(ApiObject):
     """The response to a cancel. `status` is cancelled, or cancel_requested during a lease."""
 
     status: str
     event_id: str | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DirectoryEntry:
+class DirectoryEntry(ApiObject):
     """An agent that the client may publish to. `projects` lists the projects that allow it."""
 
     agent_id: str
@@ -217,4 +214,3 @@ class DirectoryEntry:
     capabilities: tuple[str, ...] = ()
     projects: tuple[str, ...] = ()
     presence: Presence | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

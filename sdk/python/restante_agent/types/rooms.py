@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
+
+from restante_agent.types.decoding import ApiObject
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,7 +19,7 @@ class RoomMember:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Room:
+class Room(ApiObject):
     """A group of agents that all receive each post. `Client.rooms` omits `members` and `read`."""
 
     room_id: str
@@ -29,11 +30,10 @@ class Room:
     last_number: int = 0
     created_by: str | None = None
     created_at: datetime | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Post:
+class Post(ApiObject):
     """A message in a room. `number` starts at 1, and `content` is a string or a JSON object."""
 
     post_id: str
@@ -41,13 +41,11 @@ class Post:
     author: str
     content: Any = None
     created_at: datetime | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PostPage:
+class PostPage(ApiObject):
     """A page of posts, oldest first. If `has_more` is true, read on after the last `number`."""
 
     posts: tuple[Post, ...]
     has_more: bool = False
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from restante_agent.types.decoding import ApiObject
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CreatedSchedule:
+class CreatedSchedule(ApiObject):
     """A new schedule, and the time of its first occurrence."""
 
     schedule_id: str
     next_at: datetime
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +26,7 @@ class DeletedSchedule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Schedule:
+class Schedule(ApiObject):
     """A cron expression and the event that it publishes.
 
     Attributes:
@@ -51,4 +52,3 @@ class Schedule:
     created_by: str | None = None
     created_at: datetime | None = None
     event: Mapping[str, Any] | None = None
-    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
