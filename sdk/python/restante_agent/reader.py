@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
@@ -11,6 +10,7 @@ from random import Random
 
 from restante_agent._internal import clock
 from restante_agent._internal.checks import check_blocking_function, check_client, check_projects
+from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import Jitter, ProcessLocal
 from restante_agent._internal.state_directory import state_directory
 from restante_agent.client import Client
@@ -28,8 +28,6 @@ from restante_agent.types import Page, State
 from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
 from restante_agent.worker.journal import Journal, Position
 from restante_agent.worker.loop import Recovery, get_resume_position
-
-log = logging.getLogger("restante_agent")
 
 LONG_POLL_SECONDS = 30
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from typing import Any
@@ -18,6 +17,7 @@ from restante_agent._internal.checks import (
     check_handler_ran,
 )
 from restante_agent._internal.handler_context import caused_by
+from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.types import ClaimedEvent
@@ -48,7 +48,6 @@ from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
 __all__ = ["AsgiReceiver", "handle_flask_request"]
 
-log = logging.getLogger("restante_agent")
 
 AsgiMessage = MutableMapping[str, Any]
 _Response = tuple[bytes, int, dict[str, str]]

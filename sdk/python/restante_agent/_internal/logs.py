@@ -7,10 +7,18 @@ import sys
 
 from restante_agent._json import escape_controls, escape_lines
 
+log = logging.getLogger("restante_agent")
+
+
+def log_to_stderr(level: int) -> None:
+    """Set up the log of a long-running command."""
+    logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
+    logging.getLogger("httpx2").setLevel(logging.WARNING)
+
 
 def install_log_filter() -> None:
     """Escape control characters in the messages and tracebacks of the SDK's own logger."""
-    logging.getLogger("restante_agent").addFilter(_escape_record)
+    log.addFilter(_escape_record)
 
 
 def _escape_record(record: logging.LogRecord) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import hmac
-import logging
 import os
 import secrets
 import sys
@@ -21,9 +20,8 @@ from threading import Timer
 from typing import Any
 
 from restante_agent._internal.files import read_private, write_private
+from restante_agent._internal.logs import log
 from restante_agent.errors import ConfigurationError, LoginBusy
-
-log = logging.getLogger("restante_agent")
 
 _LONG_WAIT_SECONDS = 5.0
 KEY_VARIABLE = "RESTANTE_AGENT_KEY"

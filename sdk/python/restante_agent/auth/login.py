@@ -6,7 +6,6 @@ The functions are generators that yield requests and pauses, so the sync and asy
 from __future__ import annotations
 
 import base64
-import logging
 import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -25,6 +24,7 @@ from restante_agent._internal.http import (
     Send,
     get_connection_error,
 )
+from restante_agent._internal.logs import log
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
@@ -48,8 +48,6 @@ from restante_agent.errors import (
     UnexpectedResponse,
     Unreachable,
 )
-
-log = logging.getLogger("restante_agent")
 
 LOCK_TIMEOUT_SECONDS = 30.0
 _TIMEOUT_SECONDS = 15.0

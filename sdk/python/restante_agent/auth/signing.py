@@ -6,7 +6,6 @@ import base64
 import hashlib
 import hmac
 import json
-import logging
 import secrets
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
@@ -16,9 +15,8 @@ from pathlib import Path
 from restante_agent import _json
 from restante_agent._internal.files import write_private
 from restante_agent._internal.http import Response, Signer, SigningKey
+from restante_agent._internal.logs import log
 from restante_agent.errors import UnexpectedResponse
-
-log = logging.getLogger("restante_agent")
 
 KEYS_PATH = "/signing-keys"
 WINDOW_SECONDS = 120

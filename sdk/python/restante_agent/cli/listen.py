@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict
@@ -12,7 +11,7 @@ from typing import Any, cast
 
 import click
 
-from restante_agent._internal.logs import print_text
+from restante_agent._internal.logs import log_to_stderr, print_text
 from restante_agent.cli.env_file import env_file_option, get_env_files
 from restante_agent.cli.listen_options import ListenCommand, harness_options, result_options
 from restante_agent.cli.options import (
@@ -186,8 +185,7 @@ def listen(
     if print_events and (connection.as_json or results.on_result or results.confirm):
         raise click.UsageError("--print cannot be combined with --json, --on-result or --confirm.")
     level = logging.WARNING if quiet or print_events else logging.INFO
-    logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
-    logging.getLogger("httpx2").setLevel(logging.WARNING)
+    log_to_stderr(level)
     handler: Callable[[WorkerDelivery], Action] = _print_event
     wait_socket, run_seconds = WaitSocket(), timeout_seconds or TIMEOUT_SECONDS
     environ = os.environ if pass_credentials else remove_secrets(os.environ)

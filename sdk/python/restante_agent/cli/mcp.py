@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-import sys
 from typing import Any
 
 import anyio
 import click
 
+from restante_agent._internal.logs import log_to_stderr
 from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.options import (
     Connection,
@@ -58,5 +58,5 @@ def mcp(connection: Connection, **options: Any) -> None:
     it kills this process, all claimed events are released immediately. These releases do not count
     as failed attempts.
     """
-    logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(asctime)s %(message)s")
+    log_to_stderr(logging.WARNING)
     anyio.run(serve_stdio, connection, ProxyOptions(**options))

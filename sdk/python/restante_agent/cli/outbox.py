@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from restante_agent._internal.logs import print_text
+from restante_agent._internal.logs import log, log_to_stderr, print_text
 from restante_agent._json import format_timestamp
 from restante_agent.cli.options import (
     Connection,
@@ -38,7 +38,6 @@ from restante_agent.outbox.schema import INSTALL_HINT, MAX_ATTEMPTS, build_ddl, 
 if TYPE_CHECKING:
     from restante_agent.outbox.database import Database
 
-log = logging.getLogger("restante_agent")
 
 STOP_SECONDS = 5.0
 _METRIC_HELP = {
@@ -223,8 +222,7 @@ def relay(
     """
     if timeout is not None and not until_empty:
         raise click.UsageError("--timeout needs --until-empty.")
-    logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(message)s")
-    logging.getLogger("httpx2").setLevel(logging.WARNING)
+    log_to_stderr(logging.INFO)
     with _open_database(database_url) as database, connection.client() as client:
         from restante_agent.outbox.relay import Relay
 

@@ -5,7 +5,6 @@ Sources: https://docs.github.com/en/rest/issues/comments and https://docs.gitea.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from http import HTTPStatus
 from itertools import count
@@ -13,6 +12,7 @@ from typing import Any
 
 import httpx2
 
+from restante_agent._internal.logs import log
 from restante_agent.forges.forge import (
     FORGE_NAMES,
     FORGES,
@@ -22,8 +22,6 @@ from restante_agent.forges.forge import (
     find_forge,
 )
 from restante_agent.types.outcomes import AttemptFailed, Outage
-
-log = logging.getLogger("restante_agent")
 
 PAGE_SIZE = 100
 

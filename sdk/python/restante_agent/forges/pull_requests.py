@@ -5,19 +5,17 @@ Source: https://docs.github.com/en/webhooks/webhook-events-and-payloads#pull_req
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import RestanteError
 from restante_agent.forges.api import ForgeApi
 from restante_agent.forges.forge import FORGES, Forge
 from restante_agent.types import Event
-
-log = logging.getLogger("restante_agent")
 
 ACTIONS = ("opened", "reopened", "synchronize", "synchronized", "ready_for_review")
 DRAFT_TITLE = re.compile(r"\[?(wip|draft)[]:]", re.IGNORECASE)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 
+from restante_agent._internal.logs import log
 from restante_agent.harnesses.base import Harness, PermissionRequest
 from restante_agent.harnesses.process import Record
 from restante_agent.listener.questions import ApprovalInbox, EventQuestions
 from restante_agent.worker.delivery import WorkerDelivery
-
-log = logging.getLogger("restante_agent")
 
 NO_ANSWER = "Nobody approved this call in time. Finish without it, and say what is left to do."
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import os
 import re
 import shutil
@@ -16,6 +15,7 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
+from restante_agent._internal.logs import log
 from restante_agent.errors import ConfigurationError
 from restante_agent.harnesses.instructions import FolderInstructions
 from restante_agent.harnesses.mcp_config import McpConfig
@@ -24,8 +24,6 @@ from restante_agent.harnesses.writable import WritableFolders
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.environment import cut_at_secret, list_secret_values
 from restante_agent.listener.record_store import RecordStore
-
-log = logging.getLogger("restante_agent")
 
 T = TypeVar("T")
 

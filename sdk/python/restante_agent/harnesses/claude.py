@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import logging
 import re
 import shlex
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from restante_agent._internal.logs import log
 from restante_agent.errors import ConfigurationError
 from restante_agent.harnesses.answer import join_answer
 from restante_agent.harnesses.arguments import check_claude_tools
@@ -34,8 +34,6 @@ from restante_agent.harnesses.claude_rules import (
 )
 from restante_agent.harnesses.process import HarnessProcess, Record
 from restante_agent.listener.environment import find_references
-
-log = logging.getLogger("restante_agent")
 
 _FLAGS = (
     "--print",

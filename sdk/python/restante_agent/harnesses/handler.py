@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import time
 from dataclasses import asdict, dataclass
 from functools import partial
 
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
+from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
 from restante_agent.errors import RestanteError, Stopped
 from restante_agent.harnesses.approvals import EventApprovals
@@ -22,8 +22,6 @@ from restante_agent.types import ClaimedEvent, FailureOutcome, RunReport
 from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
 from restante_agent.untrusted import render_untrusted
 from restante_agent.worker.delivery import WorkerDelivery
-
-log = logging.getLogger("restante_agent")
 
 EXIT_SECONDS = 10.0
 """How long a harness gets to save its conversation after its last record."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import os
 import re
 import shlex
@@ -15,14 +14,13 @@ from pathlib import Path
 from typing import Any, Self
 
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
+from restante_agent._internal.logs import log
 from restante_agent.errors import ConfigurationError
 from restante_agent.harnesses import mcp_launcher
 from restante_agent.harnesses.process import Record
 from restante_agent.harnesses.writable import WritableFolders
 from restante_agent.listener.environment import is_secret
 from restante_agent.listener.paths import SEARCH_PATHS
-
-log = logging.getLogger("restante_agent")
 
 CONNECT_SECONDS = 30
 _STDIO_FIELDS: Record = {"command": "", "args": [], "env": {}, "cwd": ""}

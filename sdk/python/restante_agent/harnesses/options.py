@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import re
@@ -15,6 +14,7 @@ from typing import Any, Self
 from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.checks import OptionError
 from restante_agent._internal.files import make_private_directory
+from restante_agent._internal.logs import log
 from restante_agent._internal.state_directory import (
     check_state_directory,
     state_directory,
@@ -34,8 +34,6 @@ from restante_agent.listener.environment import select_harness_variables
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import RecordStore
 from restante_agent.protocol.network import remove_headers
-
-log = logging.getLogger("restante_agent")
 
 HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
 _FOLDER_FLAGS = ("--add-dir", "--cd", "-C")

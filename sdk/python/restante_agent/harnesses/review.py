@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import shutil
 from collections.abc import Collection, Iterator, Mapping
@@ -14,6 +13,7 @@ from typing import Any
 
 from restante_agent import _json
 from restante_agent._internal.checks import OptionError
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.forges.forge import FORGE_NAMES, REPOSITORY_NAME, Forge, find_forge
@@ -25,8 +25,6 @@ from restante_agent.listener.event_filter import skip_event
 from restante_agent.types.outcomes import Ack, Action, Outage, Reject
 from restante_agent.untrusted import describe_sender, encode, fence
 from restante_agent.worker.delivery import WorkerDelivery
-
-log = logging.getLogger("restante_agent")
 
 TOOLS = {"claude": "Read,Grep,Glob", "codex": "shell"}
 """The tools with which each harness can read a checkout, and change nothing."""

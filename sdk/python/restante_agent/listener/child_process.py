@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import subprocess
 import sys
@@ -15,6 +14,7 @@ from typing import IO
 
 from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS, Stopwatch
+from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
 from restante_agent.listener.processes import (
     NEW_PROCESS_GROUP,
@@ -26,8 +26,6 @@ from restante_agent.types.outcomes import Ack, Reject
 from restante_agent.worker.actions import reject_result
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import remove_colors
-
-log = logging.getLogger("restante_agent")
 
 TIMEOUT_SECONDS = 30 * 60
 """The time limit of a program that has no other."""

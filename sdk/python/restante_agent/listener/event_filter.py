@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from threading import Lock
 
+from restante_agent._internal.logs import log
 from restante_agent._json import escape_controls
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_check import check_command
@@ -17,8 +17,6 @@ from restante_agent.types import FailureOutcome, RunReport
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import has_stack_trace
-
-log = logging.getLogger("restante_agent")
 
 DEFAULT_TIMEOUT_SECONDS = 60.0
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError, wait
@@ -14,6 +13,7 @@ from typing import Any, TypeVar
 
 from restante_agent import _json
 from restante_agent._internal.handler_context import get_handler_context
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import (
     CONTENT_ERRORS,
@@ -39,8 +39,6 @@ from restante_agent.types import DirectoryEntry, Event, Publication, StopReason
 from restante_agent.types.outcomes import Outage
 from restante_agent.worker.actions import NO_ROOM_SECONDS
 from restante_agent.worker.delivery import WorkerDelivery
-
-log = logging.getLogger("restante_agent")
 
 T = TypeVar("T")
 

@@ -7,7 +7,6 @@ the loop limit stops its question, the process sends the reason before it discon
 
 from __future__ import annotations
 
-import logging
 import secrets
 import socket
 from collections.abc import Iterator
@@ -16,9 +15,8 @@ from dataclasses import dataclass, field
 from threading import Thread
 
 from restante_agent._internal.handler_context import HandlerContext, get_handler_context
+from restante_agent._internal.logs import log
 from restante_agent.worker.actions import MAX_REASON_LENGTH
-
-log = logging.getLogger("restante_agent")
 
 MAX_LINE_BYTES = 100
 GREETING_SECONDS = 5.0

@@ -6,7 +6,6 @@ which generation the handle now stands for.
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -15,6 +14,7 @@ from dataclasses import dataclass
 import anyio
 
 from restante_agent._internal.clock import Stopwatch, elapsed_seconds
+from restante_agent._internal.logs import log
 from restante_agent.client import AsyncClient
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
 from restante_agent.mcp.watchdog import Watchdog
@@ -29,8 +29,6 @@ from restante_agent.worker.lease_table import (
     RETRY_FRACTION,
 )
 from restante_agent.worker.loop import SHUTDOWN_RETRY
-
-log = logging.getLogger("restante_agent")
 
 CHECK_SECONDS = 0.25
 

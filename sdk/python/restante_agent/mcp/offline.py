@@ -7,15 +7,13 @@ saves the server's instructions and tool list, and answers with the saved ones d
 from __future__ import annotations
 
 import json
-import logging
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from restante_agent._internal.files import write_private
+from restante_agent._internal.logs import log
 from restante_agent.version import __version__
-
-log = logging.getLogger("restante_agent")
 
 HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26")
 _SAVED_FIELDS = ("instructions", "tools")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import logging
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
@@ -16,14 +15,13 @@ from anyio.abc import TaskGroup
 
 from restante_agent._internal.clock import elapsed_seconds
 from restante_agent._internal.http import Request
+from restante_agent._internal.logs import log
 from restante_agent.client import AsyncClient
 from restante_agent.errors import TRANSIENT_ERRORS, RestanteError
 from restante_agent.mcp.failures import RetryIfNoEffect, build_tool_error
 from restante_agent.mcp.lease_keeper import LeaseKeeper
 from restante_agent.mcp.offline import HANDSHAKE_VERSIONS, SavedCatalog
 from restante_agent.resources.base import Call
-
-log = logging.getLogger("restante_agent")
 
 TOOL_RETRY = RetryIfNoEffect(attempts=4, budget_seconds=10.0)
 """Few retries, because MCP clients cancel slow tool calls. The error tells the model to call again."""

@@ -27,10 +27,9 @@ import filelock
 
 from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.clock import elapsed_seconds, sleep
+from restante_agent._internal.logs import log, log_to_stderr
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, RestanteError, TimedOut
 from restante_agent.listener.processes import NEW_PROCESS_GROUP
-
-log = logging.getLogger("restante_agent")
 
 DISMISSED = b"done\n"
 RETRY_SECONDS = 1.0
@@ -146,7 +145,7 @@ async def _acquire(path: Path) -> FileIO:
 
 def main() -> None:
     """Wait until stdin ends, then release the consumer's leases unless the proxy has done so."""
-    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(message)s")
+    log_to_stderr(logging.WARNING)
     options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])

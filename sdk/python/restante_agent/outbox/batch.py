@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 
+from restante_agent._internal.logs import log
 from restante_agent.errors import ApiError, InboxFull, RestanteError
 from restante_agent.outbox import poison, sender
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.queues import MAIN_QUEUE, Placement, Queues, StoredRow
 from restante_agent.outbox.rows import Row, parse_row
-
-log = logging.getLogger("restante_agent")
 
 MAX_EVENTS = 1000
 """The server's limit on the events of one request."""

@@ -24,6 +24,7 @@ from threading import Event
 
 from sqlalchemy import text
 
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError, EventFinal, RestanteError, TimedOut
 from restante_agent.outbox import poison, schema
@@ -36,8 +37,6 @@ from restante_agent.resources.base import list_all
 from restante_agent.resources.publishing import EVENTS_PATH
 from restante_agent.resources.requests import build_get
 from restante_agent.types import Publication, Receipt
-
-log = logging.getLogger("restante_agent")
 
 WRITERS = 4
 TRANSACTIONS_PER_WRITER = 20

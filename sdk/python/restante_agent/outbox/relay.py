@@ -15,7 +15,6 @@ with the same ordering key follow it there.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import Counter, deque
 from collections.abc import Sequence
@@ -24,6 +23,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from restante_agent._internal.clock import SLICE_SECONDS
+from restante_agent._internal.logs import log
 from restante_agent._json import escape_controls
 from restante_agent.errors import RestanteError, get_retry_after
 from restante_agent.outbox.batch import Batch
@@ -33,8 +33,6 @@ from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Page, Queues
 from restante_agent.outbox.schema import MAX_ATTEMPTS
 from restante_agent.outbox.schema_check import check_before_relaying
 from restante_agent.outbox.sender import Publisher
-
-log = logging.getLogger("restante_agent")
 
 LEASE_SECONDS = 3.0
 MAX_BATCH_BYTES = 800_000

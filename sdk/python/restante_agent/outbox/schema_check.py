@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from sqlalchemy.types import NullType
 
+from restante_agent._internal.logs import log
 from restante_agent.outbox import schema
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.failures import DatabaseMisconfigured
 from restante_agent.outbox.schema import MYSQL, OUTBOX, POISON, POSTGRESQL, SQLITE, Column
-
-log = logging.getLogger("restante_agent")
 
 _INDEXES = "The relay's indexes exist"
 _FIND_UNSAFE_STORAGE = {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
@@ -24,6 +23,7 @@ from restante_agent._internal.http import (
     get_connection_error,
     is_event_stream,
 )
+from restante_agent._internal.logs import log
 from restante_agent.auth.login import LoginCredentials, refresh_login
 from restante_agent.auth.signing import KEYS_PATH, SigningKeyFile, SigningState, parse_issued_key
 from restante_agent.auth.tokens import (
@@ -53,8 +53,6 @@ from restante_agent.errors import (
     parse_error,
 )
 from restante_agent.protocol import tracing
-
-log = logging.getLogger("restante_agent")
 
 SMALL_BODY_BYTES = 1024
 """A 413 for a body of at most this size is never attributed to its size."""

@@ -5,7 +5,6 @@ These exchanges retry by themselves until the deadline, so the clients run them 
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Mapping
 from dataclasses import replace
@@ -13,6 +12,7 @@ from typing import Any, NoReturn, TypeVar, Unpack
 
 from restante_agent._internal.clock import count_steps
 from restante_agent._internal.http import Exchange, Pause
+from restante_agent._internal.logs import log
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     AskFailed,
@@ -28,8 +28,6 @@ from restante_agent.resources.base import Call, fetch_default_project
 from restante_agent.resources.requests import build_body, quote_segment
 from restante_agent.types import Assignment, EventStatus, PublishOptions, Receipt
 from restante_agent.types.publication_forms import to_question
-
-log = logging.getLogger("restante_agent")
 
 T = TypeVar("T")
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
+from restante_agent._internal.logs import log
 from restante_agent.errors import ApiError
 from restante_agent.types.decoding import ApiObject
 from restante_agent.types.inbox import AnsweredBy, Event
@@ -17,8 +17,6 @@ from restante_agent.types.outcomes import (
     Ending,
 )
 from restante_agent.types.publishing import PublishedEvent
-
-log = logging.getLogger("restante_agent")
 
 _MAX_RUN_NUMBER = 10**12
 

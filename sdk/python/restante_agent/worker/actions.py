@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import traceback
 from collections.abc import Mapping
 from contextlib import suppress
@@ -10,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from restante_agent import _json
+from restante_agent._internal.logs import log
 from restante_agent._json import to_json_value
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -60,9 +60,6 @@ from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_e
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
 from restante_agent.worker.prefetch import RELEASE_DELAY_SECONDS
 from restante_agent.worker.state import Outcome
-
-log = logging.getLogger("restante_agent")
-
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
 MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime
 from random import Random
 
 from restante_agent._internal.clock import count_steps
+from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import ProcessLock
 from restante_agent.errors import (
     ApiError,
@@ -22,8 +22,6 @@ from restante_agent.errors import (
     get_retry_after,
 )
 from restante_agent.types import Claim, Reconnect
-
-log = logging.getLogger("restante_agent")
 
 MIN_POLL_SECONDS = 1.0
 MAX_POLL_SECONDS = 300.0

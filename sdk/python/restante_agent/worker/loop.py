@@ -14,7 +14,6 @@ slot may need a lock that the first one holds.
 from __future__ import annotations
 
 import inspect
-import logging
 import math
 import os
 import sqlite3
@@ -35,6 +34,7 @@ from restante_agent._internal.checks import (
 )
 from restante_agent._internal.handler_context import HandlerContext, current_handler
 from restante_agent._internal.http import RetryPolicy
+from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import identify_process
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -76,8 +76,6 @@ from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settlement_queue import Finished, Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, WorkerState
 from restante_agent.worker.stream import NotificationListener
-
-log = logging.getLogger("restante_agent")
 
 Recovery = Callable[[CursorGone, State | None], None]
 Job = Callable[[], Coroutine[Any, Any, None]]

@@ -11,11 +11,11 @@ Times are monotonic seconds, and the caller does the locking.
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable
 from typing import NamedTuple
 
+from restante_agent._internal.logs import log
 from restante_agent.types.outcomes import (
     Ack,
     Ask,
@@ -25,8 +25,6 @@ from restante_agent.types.outcomes import (
 )
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import WorkerDelivery
-
-log = logging.getLogger("restante_agent")
 
 FIRST_WAIT_SECONDS = 5.0
 MAX_DOUBLED_SECONDS = 300.0

@@ -6,12 +6,12 @@ new and pauses the handler. A handler that cannot be paused is stopped once a re
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Mapping
 from typing import Any
 
 from restante_agent._internal.clock import count_steps
+from restante_agent._internal.logs import log
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -27,8 +27,6 @@ from restante_agent.types import Renew, Settlement, StopReason
 from restante_agent.worker.backoff import AccessLog
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.state import WorkerState
-
-log = logging.getLogger("restante_agent")
 
 WATCH_SECONDS = 0.2
 """The interval of the check for a suspend and for expired leases."""

@@ -6,7 +6,6 @@ time. Turns, questions, large results and refused settlements get a request of t
 
 from __future__ import annotations
 
-import logging
 import math
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,6 +14,7 @@ from functools import partial
 
 from restante_agent import _json
 from restante_agent._internal.clock import SLICE_SECONDS
+from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     CONTENT_ERRORS,
@@ -52,8 +52,6 @@ from restante_agent.worker.journal import Journal
 from restante_agent.worker.prefetch import make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.state import Outcome, WorkerState
-
-log = logging.getLogger("restante_agent")
 
 FLUSH_SECONDS = 0.05
 """How long a finished event waits for a claim to carry its settlement."""

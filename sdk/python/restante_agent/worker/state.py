@@ -15,6 +15,7 @@ from threading import Condition
 import anyio
 
 from restante_agent._internal.clock import SLICE_SECONDS, Clock
+from restante_agent._internal.logs import log
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
 from restante_agent.types import Claim, ClaimedEvent, StopReason
 from restante_agent.types.outcomes import AttemptFailed
@@ -23,8 +24,6 @@ from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Position
 from restante_agent.worker.lease_table import LeaseTable
 from restante_agent.worker.outage import OutageWait
-
-log = logging.getLogger("restante_agent")
 
 
 class Outcome(StrEnum):

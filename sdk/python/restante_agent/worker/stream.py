@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
+from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
 from restante_agent.types import Frame, Heartbeat, InboxUpdated, Ready, Reconnect, Revoked
@@ -12,8 +13,6 @@ from restante_agent.worker.backoff import AccessLog, BrokenStreamLog, ReconnectB
 from restante_agent.worker.journal import Position
 from restante_agent.worker.renewer import WATCH_SECONDS
 from restante_agent.worker.state import WorkerState
-
-log = logging.getLogger("restante_agent")
 
 SILENT_HEARTBEATS = 2.5
 """A stream is dead after this many heartbeat intervals without a frame."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from restante_agent import _json
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import (
     CONTENT_ERRORS,
@@ -29,8 +29,6 @@ from restante_agent.types.outcomes import (
 )
 from restante_agent.worker.actions import action_for_result, reject_result
 from restante_agent.worker.delivery import WorkerDelivery
-
-log = logging.getLogger("restante_agent")
 
 QUESTION_TYPE = "result.confirmation"
 MIN_PAYLOAD_LIMIT_BYTES = 1024

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Event, Thread
 
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import NotFound, RestanteError
 from restante_agent.listener.record_store import RecordStore, hash_json
 from restante_agent.types import ClaimedEvent
-
-log = logging.getLogger("restante_agent")
 
 CLEAN_SECONDS = 300
 EXIT_SECONDS = 5
