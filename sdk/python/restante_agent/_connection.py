@@ -35,10 +35,10 @@ class ConnectionSettings:
         """Whether a client secret is set. Without one, commands use a stored login."""
         return self.secret_file is not None or bool(self.secret)
 
-    def client(self, **options: Any) -> Client:
+    def open_client(self, **options: Any) -> Client:
         return Client(**self._get_credentials(), **self._get_options(), **options)
 
-    def async_client(self, **options: Any) -> AsyncClient:
+    def open_async_client(self, **options: Any) -> AsyncClient:
         return AsyncClient(**self._get_credentials(), **self._get_options(), **options)
 
     def find_login(self) -> SavedLogin:

@@ -167,7 +167,7 @@ def test_name_selects_a_login_also_after_a_refresh() -> None:
     identity = json.loads(result.stdout)
     assert (identity["client_id"], identity["agent_name"]) == (REVIEWER, "reviewer")
     assert f"author ({AUTHOR})" in CliRunner().invoke(main, ["wake", "--agent", "typo"]).stderr
-    with Connection(URL, "reviewer", "a-secret", None, None, as_json=False).client() as client:
+    with Connection(URL, "reviewer", "a-secret", None, None, as_json=False).open_client() as client:
         assert client.agent_id == REVIEWER
 
 

@@ -139,7 +139,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
             **options,
         )
 
-    monkeypatch.setattr(Connection, "async_client", create_client)
+    monkeypatch.setattr(Connection, "open_async_client", create_client)
     monkeypatch.setattr(stdio, "Watchdog", create_autospec(Watchdog))
     monkeypatch.setattr(lease_keeper, "CHECK_SECONDS", 0.01)
     monkeypatch.setattr("restante_agent.mcp.proxy.RECONNECT_SECONDS", 0.01)

@@ -7,28 +7,24 @@ from typing import Any
 
 import click
 
-from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
+    delivery_options,
     env_option,
     id_argument,
     idempotency_option,
     json_argument,
-    json_option,
     json_payload,
     option_with_default,
     own_project_option,
     pass_connection,
     publish_project_option,
-    report_option,
     warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import (
     PRESENCE_LABELS,
-    print_fields,
     print_json,
-    print_table,
     to_json_text,
 )
 from restante_agent.client import Client
@@ -46,16 +42,11 @@ wait_option = click.option(
 
 @click.command()
 @pass_connection
-@json_option
 @env_option("--project", envvar="RESTANTE_PROJECT", help="List only the agents of this project.")
 @click.option("--capability", help="List only the agents that have this capability.")
 def agents(connection: Connection, **filters: str | None) -> None:
     """List the agents that you may publish to."""
-    with connection.client() as client:
-        entries = client.agents.list(**filters)
-    if connection.as_json:
-        print_json({"agents": [entry.raw for entry in entries], "next_page_token": None})
-        return
+    entries = connection.client.agents.list(**filters)
     rows = [
         (
             entry.name,
@@ -67,15 +58,12 @@ def agents(connection: Connection, **filters: str | None) -> None:
         )
         for entry in entries
     ]
-    if rows:
-        print_table(["name", "agent", "presence", "projects", "capabilities", "description"], rows)
-    else:
-        print_text("No agents.")
+    columns = ["name", "agent", "presence", "projects", "capabilities", "description"]
+    connection.print_list("agents", entries, columns, rows)
 
 
 @click.command()
 @pass_connection
-@json_option
 @json_argument("payload", json_payload)
 @click.option("--to", "--recipient", "to", help="Name or ID of the agent.")
 @click.option("--capability", help="Instead of --to, ask any agent that has this capability.")
@@ -88,22 +76,13 @@ def agents(connection: Connection, **filters: str | None) -> None:
 )
 @publish_project_option
 @click.option("--type", help="Event type. Default: the payload's `type` field, or else request.")
-@click.option("--title", help="One line that names the event for people.")
-@click.option(
-    "--priority", type=int, help="Priority, from -100 to 100. Higher priorities are claimed first."
-)
-@click.option("--correlation-id", help="ID that groups related events.")
+@delivery_options
 @causation_option
-@click.option(
-    "--expires-in", "expires_in_seconds", type=float, help="Seconds until the question expires."
-)
-@click.option("--max-attempts", type=int, help="Attempts before the question moves to quarantine.")
 @click.option(
     "--require-person",
     is_flag=True,
     help="Accept only a person's answer, and print it with answered_by.",
 )
-@report_option
 @idempotency_option
 def ask(connection: Connection, **question: Any) -> None:
     """Send a question to an agent, wait, and print its result as JSON.
@@ -116,14 +95,13 @@ def ask(connection: Connection, **question: Any) -> None:
     """
     if (question["to"] is None) == (question["capability"] is None):
         raise click.UsageError("Provide either --to NAME or --capability CAPABILITY.")
-    with connection.client() as client:
-        warn_if_report_is_ignored(client, question["report"])
-        print_json(client.ask(**question))
+    client = connection.client
+    warn_if_report_is_ignored(client, question["report"])
+    print_json(client.ask(**question))
 
 
 @click.command()
 @pass_connection
-@json_option
 @id_argument("event_id", "evt_", "For an assignment (asg_…), run `restante-agent assignment show`.")
 @wait_option
 @own_project_option
@@ -134,27 +112,23 @@ def receipt(
 
     The exit code is 0 whatever the status is.
     """
-    with connection.client() as client:
-        wait_until_ended(client, event_id, wait_seconds, project)
-        found = client.receipts.get(event_id, project=project)
-    if connection.as_json:
-        print_json(found.raw)
-        return
+    client = connection.client
+    wait_until_ended(client, event_id, wait_seconds, project)
+    found = client.receipts.get(event_id, project=project)
     error = found.last_error
-    print_fields(
-        {
-            "event": found.event_id,
-            "recipient": found.recipient_id,
-            "status": found.status,
-            "waiting for": found.waiting_for,
-            "reason": found.cancel_reason or found.expiry_reason,
-            "attempts": found.attempts,
-            "progress": found.progress and to_json_text(found.progress),
-            "last error": error and f"{error.get('code')}: {error.get('message')}",
-            "result": to_json_text(found.result) if found.status == "completed" else None,
-            "answered by": found.answered_by and found.answered_by.email,
-        }
-    )
+    fields: dict[str, object] = {
+        "event": found.event_id,
+        "recipient": found.recipient_id,
+        "status": found.status,
+        "waiting for": found.waiting_for,
+        "reason": found.cancel_reason or found.expiry_reason,
+        "attempts": found.attempts,
+        "progress": found.progress and to_json_text(found.progress),
+        "last error": error and f"{error.get('code')}: {error.get('message')}",
+        "result": to_json_text(found.result) if found.status == "completed" else None,
+        "answered by": found.answered_by and found.answered_by.email,
+    }
+    connection.print_result(found.raw, fields)
 
 
 def wait_until_ended(

@@ -13,7 +13,6 @@ from restante_agent.cli.options import (
     id_argument,
     idempotency_option,
     json_argument,
-    json_option,
     json_payload,
     own_project_option,
     pass_connection,
@@ -21,7 +20,7 @@ from restante_agent.cli.options import (
     report_option,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import print_fields, print_json, to_json_text
+from restante_agent.cli.output import to_json_text
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.types import Assignment
 
@@ -37,7 +36,6 @@ def assignment() -> None:
 
 @assignment.command("create")
 @pass_connection
-@json_option
 @json_argument("payload", json_payload)
 @click.option("--capability", help="Capability that the agent must have.")
 @click.option(
@@ -71,16 +69,13 @@ def create_assignment(connection: Connection, candidates: tuple[str, ...], **tas
 
     PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
-    with connection.client() as client:
-        warn_if_report_is_ignored(client, task["report"])
-        _print_assignment(
-            connection, client.assignments.create(candidates=candidates or None, **task)
-        )
+    client = connection.client
+    warn_if_report_is_ignored(client, task["report"])
+    _print_assignment(connection, client.assignments.create(candidates=candidates or None, **task))
 
 
 @assignment.command("show")
 @pass_connection
-@json_option
 @assignment_argument
 @wait_option
 @own_project_option
@@ -88,35 +83,29 @@ def show_assignment(
     connection: Connection, assignment_id: str, wait_seconds: float | None, project: str | None
 ) -> None:
     """Show the state and result of an assignment."""
-    with connection.client() as client:
-        wait_until_ended(client, assignment_id, wait_seconds, project)
-        _print_assignment(connection, client.assignments.get(assignment_id, project=project))
+    client = connection.client
+    wait_until_ended(client, assignment_id, wait_seconds, project)
+    _print_assignment(connection, client.assignments.get(assignment_id, project=project))
 
 
 @assignment.command("cancel")
 @pass_connection
-@json_option
 @assignment_argument
 @click.option("--reason", required=True, help="Reason for the cancellation.")
 @own_project_option
 def cancel_assignment(connection: Connection, assignment_id: str, **options: Any) -> None:
     """Cancel an assignment. If an agent holds it, the state stays assigned until it stops."""
-    with connection.client() as client:
-        _print_assignment(connection, client.assignments.cancel(assignment_id, **options))
+    _print_assignment(connection, connection.client.assignments.cancel(assignment_id, **options))
 
 
 def _print_assignment(connection: Connection, task: Assignment) -> None:
-    if connection.as_json:
-        print_json(task.raw)
-        return
-    print_fields(
-        {
-            "assignment": task.assignment_id,
-            "state": task.state,
-            "agent": task.agent_id,
-            "event": task.event_id,
-            "routing": "; ".join(decision.reason for decision in task.routing),
-            "reason": task.reason,
-            "result": to_json_text(task.result) if task.state == "completed" else None,
-        }
-    )
+    fields: dict[str, object] = {
+        "assignment": task.assignment_id,
+        "state": task.state,
+        "agent": task.agent_id,
+        "event": task.event_id,
+        "routing": "; ".join(decision.reason for decision in task.routing),
+        "reason": task.reason,
+        "result": to_json_text(task.result) if task.state == "completed" else None,
+    }
+    connection.print_result(task.raw, fields)

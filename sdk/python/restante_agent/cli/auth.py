@@ -21,7 +21,7 @@ from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
 from restante_agent.auth.store import ANY_AGENT, SavedLogin, choose_login, list_logins
-from restante_agent.cli.options import Connection, json_option, pass_connection
+from restante_agent.cli.options import Connection, pass_connection
 from restante_agent.cli.output import print_json, print_table
 from restante_agent.errors import ConfigurationError, LoginBusy, LoginExpired
 from restante_agent.protocol.network import find_route
@@ -32,7 +32,6 @@ T = TypeVar("T")
 
 @click.command()
 @pass_connection
-@json_option
 @click.option(
     "--scope",
     "scopes",
@@ -140,7 +139,6 @@ def _warn_of_several_logins(connection: Connection, store: SavedLogin) -> None:
 
 @click.command()
 @pass_connection
-@json_option
 @click.option("--local", is_flag=True, help="Delete the saved login without revoking its tokens.")
 def logout(connection: Connection, *, local: bool) -> None:
     """Revoke and delete this machine's login.
@@ -170,7 +168,6 @@ def logout(connection: Connection, *, local: bool) -> None:
 
 @click.command()
 @pass_connection
-@json_option
 def whoami(connection: Connection) -> None:
     """Show which credentials the commands use. The server is not contacted."""
     identity = {"url": connection.url, "client_id": connection.client_id, "credential": "secret"}

@@ -8,11 +8,9 @@ import click
 
 from restante_agent.cli.options import (
     Connection,
-    json_option,
     option_with_default,
     pass_connection,
 )
-from restante_agent.cli.output import print_table
 from restante_agent.cli.usage import SuggestingGroup
 
 project_option = click.option(
@@ -27,7 +25,6 @@ def callback() -> None:
 
 @callback.command("register")
 @pass_connection
-@json_option
 @click.argument("endpoint")
 @click.option(
     "--project",
@@ -60,8 +57,7 @@ def register_callback(
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
     """
     secret = signing_secret_file.readline().strip()
-    with connection.client() as client:
-        created = client.callbacks.create(endpoint, secret, projects=projects, mode=mode)
+    created = connection.client.callbacks.create(endpoint, secret, projects=projects, mode=mode)
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
@@ -69,29 +65,21 @@ def register_callback(
 
 @callback.command("list")
 @pass_connection
-@json_option
 @project_option
 def list_callbacks(connection: Connection, project: str) -> None:
     """List the agent's callbacks."""
-    with connection.client() as client:
-        found = client.callbacks.list(project=project)
-    if found and not connection.as_json:
-        rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
-        print_table(["callback", "status", "mode", "url"], rows)
-    else:
-        listing = {"callbacks": [item.raw for item in found], "next_page_token": None}
-        connection.print_result(listing, "No callbacks.")
+    found = connection.client.callbacks.list(project=project)
+    rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
+    connection.print_list("callbacks", found, ["callback", "status", "mode", "url"], rows)
 
 
 @callback.command("remove")
 @pass_connection
-@json_option
 @click.argument("callback_id")
 @project_option
 def remove_callback(connection: Connection, callback_id: str, project: str) -> None:
     """Remove a callback. The agent's events stay in its inbox."""
-    with connection.client() as client:
-        client.callbacks.delete(callback_id, project=project)
+    connection.client.callbacks.delete(callback_id, project=project)
     connection.print_result(
         {"callback_id": callback_id, "status": "removed"}, f"Removed {callback_id}."
     )

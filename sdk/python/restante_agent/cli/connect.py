@@ -16,7 +16,7 @@ from restante_agent._internal.logs import print_text
 from restante_agent._internal.state_directory import check_state_directory, state_root
 from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.store import SavedLogin, choose_login, list_logins
-from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
+from restante_agent.cli.options import Connection, pass_connection, projects_option
 from restante_agent.cli.output import print_json
 from restante_agent.errors import ConfigurationError
 from restante_agent.interactive.configurations import HARNESSES, AgentCommands, join_command
@@ -35,7 +35,6 @@ _NEXT_STEPS = {
 @click.command()
 @click.argument("harness", type=click.Choice(list(HARNESSES)))
 @pass_connection
-@json_option
 @projects_option
 @click.option("--write", is_flag=True, help="Merge the configuration into your settings files.")
 def connect(

@@ -17,7 +17,6 @@ from restante_agent.cli.options import (
     id_argument,
     idempotency_option,
     json_object,
-    json_option,
     json_result,
     option_with_default,
     pass_connection,
@@ -52,7 +51,6 @@ generation_option = click.option(
 
 @click.command()
 @pass_connection
-@json_option
 @event_options()
 @causation_option
 @click.option(
@@ -78,9 +76,9 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
     PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     publication = with_default_type(Publication(**fields))
-    with connection.client() as client:
-        warn_if_report_is_ignored(client, publication.report)
-        published = client.publish(publication, idempotency_key=idempotency_key)
+    client = connection.client
+    warn_if_report_is_ignored(client, publication.report)
+    published = client.publish(publication, idempotency_key=idempotency_key)
     if connection.as_json:
         print_json(published.raw)
         return
@@ -99,7 +97,6 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 
 @click.command()
 @pass_connection
-@json_option
 @option_with_default("--limit", default=1, help="Maximum number of events.")
 @option_with_default("--lease", "lease_seconds", default=60, help="Lease duration in seconds.")
 @projects_option
@@ -112,8 +109,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 @click.option("--wait", "wait_seconds", type=int, help="Seconds to wait for events, at most 30.")
 def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> None:
     """Claim events. Settle each with ack, release or reject."""
-    with connection.client() as client:
-        claimed = client.claim(projects=projects or None, **options)
+    claimed = connection.client.claim(projects=projects or None, **options)
     if claimed.events and not connection.as_json:
         _print_events(claimed.events, with_lease=True)
     else:
@@ -123,7 +119,6 @@ def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> 
 
 @click.command()
 @pass_connection
-@json_option
 @event_argument
 @generation_option
 @click.option(
@@ -134,8 +129,9 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 
     If the server cannot store the result, the event moves to quarantine and the exit code is 3.
     """
-    with connection.client() as client:
-        acked = run_blocking(ack_or_reject(BlockingAdapter(client), event_id, generation, result))
+    acked = run_blocking(
+        ack_or_reject(BlockingAdapter(connection.client), event_id, generation, result)
+    )
     if isinstance(acked, Reject):
         raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
     connection.print_result(acked.raw, f"{event_id} {acked.status}")
@@ -143,7 +139,6 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 
 @click.command()
 @pass_connection
-@json_option
 @event_argument
 @generation_option
 @click.option(
@@ -181,27 +176,25 @@ def release(
         error = AttemptFailed(
             error_code, error_message, outcome=FailureOutcome(outcome), trace=trace
         )
-    with connection.client() as client:
-        released = client.release(event_id, generation, delay_seconds=delay_seconds, error=error)
+    released = connection.client.release(
+        event_id, generation, delay_seconds=delay_seconds, error=error
+    )
     connection.print_result(released.raw, f"{event_id} {released.status}")
 
 
 @click.command()
 @pass_connection
-@json_option
 @event_argument
 @generation_option
 @click.option("--reason", required=True, help="Reason for the rejection.")
 def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
     """Move an event to quarantine (the dead-letter queue)."""
-    with connection.client() as client:
-        rejected = client.reject(event_id, generation, reason=reason)
+    rejected = connection.client.reject(event_id, generation, reason=reason)
     connection.print_result(rejected.raw, f"{event_id} {rejected.status}")
 
 
 @click.command()
 @pass_connection
-@json_option
 @event_argument
 @generation_option
 @click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
@@ -213,8 +206,7 @@ def reject(connection: Connection, event_id: str, generation: int, reason: str) 
 )
 def renew(connection: Connection, event_id: str, generation: int, **options: Any) -> None:
     """Extend the lease on an event."""
-    with connection.client() as client:
-        renewed = client.renew(event_id, generation, **options)
+    renewed = connection.client.renew(event_id, generation, **options)
     text = f"The lease on {event_id} expires in {renewed.lease_remaining_ms // 1000} s."
     if renewed.cancel_requested:
         text += " The sender has asked to cancel the event."
@@ -223,17 +215,15 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
 
 @click.command()
 @pass_connection
-@json_option
 def stats(connection: Connection) -> None:
     """Show the inbox's event counts and its range of sequence numbers."""
-    with connection.client() as client:
-        inbox = client.inbox.stats()
+    inbox = connection.client.inbox.stats()
     if connection.as_json:
         print_json(inbox.raw)
         return
     age, last_seen = inbox.oldest_pending_age_seconds, inbox.last_seen_at
     rows = {
-        "agent": client.agent_id,
+        "agent": connection.client.agent_id,
         "pending": f"{inbox.pending} ({inbox.claimable} claimable now)",
         "claimed": inbox.claimed,
         "scheduled": inbox.scheduled,
@@ -252,7 +242,6 @@ def stats(connection: Connection) -> None:
 
 @click.command()
 @pass_connection
-@json_option
 @click.option(
     "--after",
     type=int,
@@ -276,24 +265,24 @@ def tail(
     """Show the newest events without claiming them."""
     if follow and connection.as_json:
         raise ConfigurationError("--json cannot be combined with --follow. Use --json-lines.")
-    with connection.client() as client:
-        if after is None:
-            inbox = client.inbox.stats()
-            after = max(inbox.oldest_cursor, inbox.head - limit)
-        read = partial(
-            client.events.list, projects=projects or None, status="open" if only_open else None
-        )
-        page = read(after, limit=limit)
-        if connection.as_json:
-            print_json(page.raw)
-        elif json_lines:
-            _print_lines(client, page.events, as_json=True)
-        elif page.events:
-            _print_events(page.events, client)
-        else:
-            print_text("No events.")
-        if follow:
-            _follow(client, read, page.next_cursor, page.epoch, as_json=json_lines)
+    client = connection.client
+    if after is None:
+        inbox = client.inbox.stats()
+        after = max(inbox.oldest_cursor, inbox.head - limit)
+    read = partial(
+        client.events.list, projects=projects or None, status="open" if only_open else None
+    )
+    page = read(after, limit=limit)
+    if connection.as_json:
+        print_json(page.raw)
+    elif json_lines:
+        _print_lines(client, page.events, as_json=True)
+    elif page.events:
+        _print_events(page.events, client)
+    else:
+        print_text("No events.")
+    if follow:
+        _follow(client, read, page.next_cursor, page.epoch, as_json=json_lines)
 
 
 def _follow(client: Client, read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> None:

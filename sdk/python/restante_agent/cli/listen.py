@@ -16,9 +16,9 @@ from restante_agent.cli.env_file import env_file_option, get_env_files
 from restante_agent.cli.listen_options import ListenCommand, harness_options, result_options
 from restante_agent.cli.options import (
     Connection,
-    json_option,
     option_with_default,
     pass_connection,
+    pass_credentials_option,
     projects_option,
 )
 from restante_agent.harnesses.options import HarnessOptions
@@ -40,7 +40,6 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 
 @click.command(cls=ListenCommand)
 @pass_connection
-@json_option
 @click.option(
     "--exec", "command", metavar="COMMAND", help="Command to run. Shell syntax is allowed."
 )
@@ -129,11 +128,7 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
     is_flag=True,
     help="Do not send the stack trace of a failed command. By default, the console shows it.",
 )
-@click.option(
-    "--pass-credentials",
-    is_flag=True,
-    help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
-)
+@pass_credentials_option
 @click.option(
     "--fenced",
     is_flag=True,
@@ -197,7 +192,7 @@ def listen(
     options["send_traces"] = not no_traces
     if check == "options":
         return
-    with connection.client() as client, ExitStack() as stack:
+    with connection.open_client() as client, ExitStack() as stack:
         has_command = command or results.on_result
         stack.enter_context(wait_socket.listening() if has_command else nullcontext())
         filter_environ = remove_secrets(os.environ)

@@ -13,14 +13,14 @@ from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.options import (
     Connection,
     option_with_default,
-    pass_connection,
+    pass_connection_without_json,
     projects_option,
 )
 from restante_agent.mcp.stdio import ProxyOptions, serve_stdio
 
 
 @click.command()
-@pass_connection
+@pass_connection_without_json
 @projects_option
 @env_file_option
 @option_with_default(

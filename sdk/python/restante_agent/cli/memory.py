@@ -10,7 +10,6 @@ from restante_agent.cli.options import (
     Connection,
     env_option,
     json_argument,
-    json_option,
     json_value,
     pass_connection,
 )
@@ -35,19 +34,16 @@ def memory() -> None:
 
 @memory.command("get")
 @pass_connection
-@json_option
 @click.argument("key")
 @project_option
 def get_key(connection: Connection, key: str, project: str) -> None:
     """Print the value of KEY. With --json, print the whole entry."""
-    with connection.client() as client:
-        entry = client.memory.get(project, key)
+    entry = connection.client.memory.get(project, key)
     print_json(entry.raw if connection.as_json else entry.value)
 
 
 @memory.command("put")
 @pass_connection
-@json_option
 @click.argument("key")
 @json_argument("value", json_value)
 @project_option
@@ -56,25 +52,23 @@ def put_key(
     connection: Connection, key: str, value: Any, project: str, if_version: int | None
 ) -> None:
     """Set KEY to VALUE (any JSON value, @file, or - for stdin)."""
-    with connection.client() as client:
-        _print_version(connection, client.memory.put(project, key, value, if_version=if_version))
+    _print_version(
+        connection, connection.client.memory.put(project, key, value, if_version=if_version)
+    )
 
 
 @memory.command("rm")
 @pass_connection
-@json_option
 @click.argument("key")
 @project_option
 @if_version_option
 def delete_key(connection: Connection, key: str, project: str, if_version: int | None) -> None:
     """Delete KEY."""
-    with connection.client() as client:
-        _print_version(connection, client.memory.delete(project, key, if_version=if_version))
+    _print_version(connection, connection.client.memory.delete(project, key, if_version=if_version))
 
 
 @memory.command("ls")
 @pass_connection
-@json_option
 @click.option(
     "--project",
     "projects",
@@ -85,15 +79,14 @@ def list_keys(connection: Connection, projects: tuple[str, ...]) -> None:
     """List the keys in the order in which they were last written."""
     entries: dict[tuple[str, str], MemoryEntry] = {}
     revision, has_more = None, True
-    with connection.client() as client:
-        while has_more:
-            page = client.memory.list(revision, limit=1_000, projects=projects or None)
-            for entry in page.entries:
-                # A key that changes during the listing appears again on a later page.
-                entries.pop((entry.project, entry.key), None)
-                if not entry.deleted:
-                    entries[entry.project, entry.key] = entry
-            revision, has_more = page.memory_revision, page.has_more
+    while has_more:
+        page = connection.client.memory.list(revision, limit=1_000, projects=projects or None)
+        for entry in page.entries:
+            # A key that changes during the listing appears again on a later page.
+            entries.pop((entry.project, entry.key), None)
+            if not entry.deleted:
+                entries[entry.project, entry.key] = entry
+        revision, has_more = page.memory_revision, page.has_more
     if connection.as_json:
         print_json([entry.raw for entry in entries.values()])
     else:

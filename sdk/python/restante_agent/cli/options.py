@@ -6,7 +6,7 @@ import functools
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from json import JSONDecodeError
@@ -20,11 +20,12 @@ from restante_agent._connection import ConnectionSettings
 from restante_agent._internal.checks import OptionError
 from restante_agent._internal.logs import print_text
 from restante_agent._json import parse_result
-from restante_agent.cli.output import exit_with_error, print_json
+from restante_agent.cli.output import exit_with_error, print_fields, print_json, print_table
 from restante_agent.client import Client
 from restante_agent.errors import (
     RestanteError,
 )
+from restante_agent.types.decoding import ApiObject
 
 Decorator = Callable[[Callable[..., None]], Callable[..., None]]
 
@@ -65,6 +66,11 @@ report_option = click.option(
     " expired or cancelled. An assignment has unroutable instead of quarantined. Can be repeated."
     " Only agents can receive reports.",
 )
+pass_credentials_option = click.option(
+    "--pass-credentials",
+    is_flag=True,
+    help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
+)
 idempotency_option = click.option(
     "--idempotency-key",
     help="Key that prevents duplicates. If you repeat the command with the same key, nothing new "
@@ -78,15 +84,37 @@ class Connection(ConnectionSettings):
 
     as_json: bool = False
 
-    def print_result(self, value: Any, text: str) -> None:
-        """Print `value` if --json was given, and `text` otherwise."""
+    @functools.cached_property
+    def client(self) -> Client:
+        """A client that is closed when the command ends."""
+        return click.get_current_context().with_resource(self.open_client())
+
+    def print_result(self, value: Any, text: str | dict[str, object]) -> None:
+        """Print `value` if --json was given, and otherwise a sentence or one field per line."""
         if self.as_json:
             print_json(value)
-        else:
+        elif isinstance(text, str):
             print_text(text)
+        else:
+            print_fields(text)
+
+    def print_list(
+        self, name: str, items: Sequence[ApiObject], columns: list[str], rows: Iterable[Any]
+    ) -> None:
+        """Print items as the API lists them if --json was given, and otherwise as a table."""
+        if items and not self.as_json:
+            print_table(columns, rows)
+        else:
+            listing = {name: [item.raw for item in items], "next_page_token": None}
+            self.print_result(listing, f"No {name}.")
 
 
 def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the connection options and --json."""
+    return pass_connection_without_json(json_option(command))
+
+
+def pass_connection_without_json(command: Callable[..., None]) -> Callable[..., None]:
     """Add the connection options, pass a `Connection` first, and turn errors into exit codes."""
 
     @env_option("--url", envvar="RESTANTE_URL", help="Base URL of the server.")
@@ -149,6 +177,33 @@ def combine_options(*options: Decorator) -> Decorator:
     return lambda command: functools.reduce(lambda inner, add: add(inner), options[::-1], command)
 
 
+delivery_options = combine_options(
+    click.option("--title", help="One line that names the event for people."),
+    click.option(
+        "--priority",
+        type=int,
+        help="Priority, from -100 to 100. Higher priorities are claimed first.",
+    ),
+    click.option(
+        "--correlation-id",
+        help="ID that groups related events. You can use this ID to list their receipts.",
+    ),
+    click.option(
+        "--expires-in",
+        "expires_in_seconds",
+        type=float,
+        help="Seconds until the event expires.",
+    ),
+    click.option(
+        "--max-attempts",
+        type=int,
+        help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
+    ),
+    report_option,
+)
+"""The options of every event, including a question."""
+
+
 def event_options(*, required: bool = True) -> Decorator:
     """Add the payload and the options that `publish` and the `schedule` commands share."""
     optional_payload = click.argument("payload", type=json_payload, required=False)
@@ -166,32 +221,11 @@ def event_options(*, required: bool = True) -> Decorator:
         click.option(
             "--type", help="Event type. Default: the payload's `type` field, or else message."
         ),
-        click.option("--title", help="One line that names the event for people."),
-        click.option(
-            "--priority",
-            type=int,
-            help="Priority, from -100 to 100. Higher priorities are claimed first.",
-        ),
         click.option(
             "--ordering-key", help="Events with the same key are handled one at a time, in order."
         ),
-        click.option(
-            "--correlation-id",
-            help="ID that groups related events. You can use this ID to list their receipts.",
-        ),
         click.option("--reply-to", help="Name or ID of the agent that should receive replies."),
-        click.option(
-            "--expires-in",
-            "expires_in_seconds",
-            type=float,
-            help="Seconds until the event expires.",
-        ),
-        click.option(
-            "--max-attempts",
-            type=int,
-            help="Attempts before the event moves to quarantine, from 1 to 100. Default: 5.",
-        ),
-        report_option,
+        delivery_options,
     )
 
 

@@ -115,7 +115,6 @@ def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
 
 @outbox.command()
 @pass_connection
-@json_option
 @database_option
 @click.option(
     "--leak-test",
@@ -158,7 +157,7 @@ def check(
         seed = secrets.randbelow(10**6) if seed is None else seed
         print_text(f"Running the leak test with --seed {seed}.", stderr=connection.as_json)
         stop = Event()
-        with connection.client() as client, _handle_signals(lambda *_: stop.set()):
+        with connection.open_client() as client, _handle_signals(lambda *_: stop.set()):
             checks += run_leak_test(client, database_url, recipient, project, seed, stop=stop)
     if connection.as_json:
         items = [{**item._asdict(), "passed": not item.problems} for item in checks]
@@ -174,7 +173,6 @@ def check(
 
 @outbox.command()
 @pass_connection
-@json_option
 @database_option
 @click.option("--until-empty", is_flag=True, help="Exit when no unsent row is left.")
 @click.option(
@@ -223,7 +221,7 @@ def relay(
     if timeout is not None and not until_empty:
         raise click.UsageError("--timeout needs --until-empty.")
     log_to_stderr(logging.INFO)
-    with _open_database(database_url) as database, connection.client() as client:
+    with _open_database(database_url) as database, connection.open_client() as client:
         from restante_agent.outbox.relay import Relay
 
         worker = Relay(

@@ -13,14 +13,13 @@ from restante_agent.cli.options import (
     id_argument,
     idempotency_option,
     json_argument,
-    json_option,
     json_or_text,
     option_with_default,
     own_project_option,
     pass_connection,
     publish_project_option,
 )
-from restante_agent.cli.output import print_fields, print_json, print_table, to_json_text
+from restante_agent.cli.output import print_table, to_json_text
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.types import Room
 
@@ -36,69 +35,54 @@ def room() -> None:
 
 @room.command("create")
 @pass_connection
-@json_option
 @click.argument("name")
 @click.option("--member", "members", multiple=True, help="Name or ID of an agent. Can be repeated.")
 @publish_project_option
 @idempotency_option
 def create_room(connection: Connection, **options: Any) -> None:
     """Create a room. An agent that creates a room becomes a member."""
-    with connection.client() as client:
-        _print_room(connection, client.rooms.create(**options))
+    _print_room(connection, connection.client.rooms.create(**options))
 
 
 @room.command("ls")
 @pass_connection
-@json_option
 def list_rooms(connection: Connection) -> None:
     """List the rooms that you may read."""
-    with connection.client() as client:
-        rooms = client.rooms.list()
-    if rooms and not connection.as_json:
-        rows = ((item.room_id, item.name, item.project, item.last_number) for item in rooms)
-        print_table(["room", "name", "project", "last number"], rows)
-    else:
-        listing = {"rooms": [item.raw for item in rooms], "next_page_token": None}
-        connection.print_result(listing, "No rooms.")
+    rooms = connection.client.rooms.list()
+    rows = ((item.room_id, item.name, item.project, item.last_number) for item in rooms)
+    connection.print_list("rooms", rooms, ["room", "name", "project", "last number"], rows)
 
 
 @room.command("show")
 @pass_connection
-@json_option
 @room_argument
 def show_room(connection: Connection, room_id: str) -> None:
     """Show a room and its members."""
-    with connection.client() as client:
-        _print_room(connection, client.rooms.get(room_id))
+    _print_room(connection, connection.client.rooms.get(room_id))
 
 
 @room.command("add")
 @pass_connection
-@json_option
 @room_argument
 @click.argument("agent")
 @own_project_option
 def add_member(connection: Connection, **options: Any) -> None:
     """Add AGENT (a name or an ID) to a room."""
-    with connection.client() as client:
-        _print_room(connection, client.rooms.add_member(**options))
+    _print_room(connection, connection.client.rooms.add_member(**options))
 
 
 @room.command("remove")
 @pass_connection
-@json_option
 @room_argument
 @click.argument("agent")
 @own_project_option
 def remove_member(connection: Connection, **options: Any) -> None:
     """Remove AGENT (a name or an ID) from a room."""
-    with connection.client() as client:
-        _print_room(connection, client.rooms.remove_member(**options))
+    _print_room(connection, connection.client.rooms.remove_member(**options))
 
 
 @room.command("post")
 @pass_connection
-@json_option
 @room_argument
 @json_argument("content", json_or_text)
 @own_project_option
@@ -109,14 +93,12 @@ def post(connection: Connection, **options: Any) -> None:
 
     CONTENT is text, a JSON object, @file, or - for stdin.
     """
-    with connection.client() as client:
-        posted = client.rooms.post(**options)
+    posted = connection.client.rooms.post(**options)
     connection.print_result(posted.raw, f"Posted {posted.post_id} as number {posted.number}.")
 
 
 @room.command("posts")
 @pass_connection
-@json_option
 @room_argument
 @click.option(
     "--after", type=int, help="Show the posts after this number, and mark those up to it as read."
@@ -124,8 +106,7 @@ def post(connection: Connection, **options: Any) -> None:
 @option_with_default("-n", "--limit", default=100, help="Maximum number of posts.")
 def list_posts(connection: Connection, **options: Any) -> None:
     """Show a room's posts, oldest first."""
-    with connection.client() as client:
-        page = client.rooms.list_posts(**options)
+    page = connection.client.rooms.list_posts(**options)
     if connection.as_json or not page.posts:
         connection.print_result(page.raw, "No posts.")
         return
@@ -136,15 +117,11 @@ def list_posts(connection: Connection, **options: Any) -> None:
 
 
 def _print_room(connection: Connection, found: Room) -> None:
-    if connection.as_json:
-        print_json(found.raw)
-        return
-    print_fields(
-        {
-            "room": found.room_id,
-            "name": found.name,
-            "project": found.project,
-            "members": ", ".join(found.members) or "none",
-            "last number": found.last_number,
-        }
-    )
+    fields: dict[str, object] = {
+        "room": found.room_id,
+        "name": found.name,
+        "project": found.project,
+        "members": ", ".join(found.members) or "none",
+        "last number": found.last_number,
+    }
+    connection.print_result(found.raw, fields)

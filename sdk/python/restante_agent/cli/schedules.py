@@ -12,18 +12,16 @@ from restante_agent.cli.options import (
     Connection,
     event_options,
     idempotency_option,
-    json_option,
     option_with_default,
     own_project_option,
     pass_connection,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import print_fields, print_json, print_table, to_json_text
+from restante_agent.cli.output import to_json_text
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.client import Client
 from restante_agent.errors import ScheduleExists
 from restante_agent.types import Publication, Schedule
-from restante_agent.types.publication_forms import with_default_type
 
 ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
 schedule_argument = click.argument("reference", metavar="SCHEDULE")
@@ -48,7 +46,6 @@ def schedule() -> None:
 
 @schedule.command("create")
 @pass_connection
-@json_option
 @click.option("--name", required=True, help="Name that none of your other schedules has.")
 @click.option(
     "--cron",
@@ -78,20 +75,20 @@ def create_schedule(
     PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     options = {key: fields.pop(key) for key in ("timezone", "coalesce", "idempotency_key")}
-    event = with_default_type(Publication(**fields))
-    with connection.client() as client:
-        warn_if_report_is_ignored(client, event.report)
-        try:
-            created = client.schedules.create(name, cron, event, **options)
-        except ScheduleExists:
-            if not if_missing or not (namesakes := _find_by_name(client, name, None)):
-                raise
-            existing = namesakes[0]
-            connection.print_result(
-                {key: existing.raw[key] for key in ("schedule_id", "next_at")} | {"created": False},
-                f"Schedule {name} already exists and was not changed: {existing.schedule_id}",
-            )
-            return
+    event = Publication(**fields)
+    client = connection.client
+    warn_if_report_is_ignored(client, event.report)
+    try:
+        created = client.schedules.create(name, cron, event, **options)
+    except ScheduleExists:
+        if not if_missing or not (namesakes := _find_by_name(client, name, None)):
+            raise
+        existing = namesakes[0]
+        connection.print_result(
+            {key: existing.raw[key] for key in ("schedule_id", "next_at")} | {"created": False},
+            f"Schedule {name} already exists and was not changed: {existing.schedule_id}",
+        )
+        return
     connection.print_result(
         {**created.raw, "created": True} if if_missing else created.raw,
         f"Created {created.schedule_id}. The first occurrence is at {_format(created.next_at)}.",
@@ -100,7 +97,6 @@ def create_schedule(
 
 @schedule.command("update")
 @pass_connection
-@json_option
 @schedule_argument
 @click.option("--cron", callback=_require_quoted, is_eager=True, help="New cron expression.")
 @click.option("--timezone", help="New IANA time zone.")
@@ -119,16 +115,15 @@ def update_schedule(
     if not given:
         raise click.UsageError("Nothing to change. Pass a payload or an option such as --cron.")
     changes = {name: given.pop(name, None) for name in ("cron", "timezone")}
-    with connection.client() as client:
-        warn_if_report_is_ignored(client, given.get("report"))
-        found = client.schedules.get(_resolve_id(client, reference, project), project=project)
-        if given:
-            event = dict(found.event or {})
-            event |= {f"backoff_{name}": value for name, value in event.pop("backoff", {}).items()}
-            if event["type"] == event["payload"].get("type"):  # The type follows the payload.
-                event["type"] = given.get("payload", {}).get("type", event["type"])
-            changes["event"] = Publication(**event | given)
-        updated = client.schedules.update(found.schedule_id, project=found.project, **changes)
+    client = connection.client
+    warn_if_report_is_ignored(client, given.get("report"))
+    found = client.schedules.get(_resolve_id(client, reference, project), project=project)
+    if given:
+        event = dict(found.event or {})
+        if event["type"] == event["payload"].get("type"):  # The type follows the payload.
+            event["type"] = given.get("payload", {}).get("type", event["type"])
+        changes["event"] = event | given
+    updated = client.schedules.update(found.schedule_id, project=found.project, **changes)
     state = (
         "It is paused"
         if updated.paused
@@ -139,28 +134,23 @@ def update_schedule(
 
 @schedule.command("list")
 @pass_connection
-@json_option
 @own_project_option
 def list_schedules(connection: Connection, project: str | None) -> None:
     """List the schedules that you created."""
-    with connection.client() as client:
-        found = client.schedules.list(project=project)
-    if found and not connection.as_json:
-        rows = (
-            (s.schedule_id, s.name, s.cron, s.timezone, _get_status(s), _format(s.next_at))
-            for s in found
-        )
-        print_table(["schedule", "name", "cron", "timezone", "status", "next"], rows)
-    else:
-        listing = {"schedules": [item.raw for item in found], "next_page_token": None}
-        connection.print_result(listing, "No schedules.")
-        if not connection.as_json:
-            print_text(ONLY_CREATOR, stderr=True)
+    found = connection.client.schedules.list(project=project)
+    rows = (
+        (s.schedule_id, s.name, s.cron, s.timezone, _get_status(s), _format(s.next_at))
+        for s in found
+    )
+    connection.print_list(
+        "schedules", found, ["schedule", "name", "cron", "timezone", "status", "next"], rows
+    )
+    if not (found or connection.as_json):
+        print_text(ONLY_CREATOR, stderr=True)
 
 
 @schedule.command("show")
 @pass_connection
-@json_option
 @schedule_argument
 @own_project_option
 def show_schedule(connection: Connection, reference: str, project: str | None) -> None:
@@ -168,30 +158,25 @@ def show_schedule(connection: Connection, reference: str, project: str | None) -
 
     SCHEDULE is the schedule's name or ID.
     """
-    with connection.client() as client:
-        found = client.schedules.get(_resolve_id(client, reference, project), project=project)
-    if connection.as_json:
-        print_json(found.raw)
-        return
-    print_fields(
-        {
-            "schedule": found.schedule_id,
-            "name": found.name,
-            "cron": found.cron,
-            "timezone": found.timezone,
-            "coalesce": "yes" if found.coalesce else "no",
-            "status": _get_status(found),
-            "reason": found.paused_reason or found.delayed_reason,
-            "next": _format(found.next_at),
-            "last": _format(found.last_published_at),
-            "event": to_json_text(found.event),
-        }
-    )
+    client = connection.client
+    found = client.schedules.get(_resolve_id(client, reference, project), project=project)
+    fields: dict[str, object] = {
+        "schedule": found.schedule_id,
+        "name": found.name,
+        "cron": found.cron,
+        "timezone": found.timezone,
+        "coalesce": "yes" if found.coalesce else "no",
+        "status": _get_status(found),
+        "reason": found.paused_reason or found.delayed_reason,
+        "next": _format(found.next_at),
+        "last": _format(found.last_published_at),
+        "event": to_json_text(found.event),
+    }
+    connection.print_result(found.raw, fields)
 
 
 @schedule.command("pause")
 @pass_connection
-@json_option
 @schedule_argument
 @own_project_option
 def pause_schedule(connection: Connection, reference: str, project: str | None) -> None:
@@ -199,14 +184,13 @@ def pause_schedule(connection: Connection, reference: str, project: str | None) 
 
     SCHEDULE is the schedule's name or ID.
     """
-    with connection.client() as client:
-        paused = client.schedules.pause(_resolve_id(client, reference, project), project=project)
+    client = connection.client
+    paused = client.schedules.pause(_resolve_id(client, reference, project), project=project)
     connection.print_result(paused.raw, f"Paused {paused.schedule_id}.")
 
 
 @schedule.command("resume")
 @pass_connection
-@json_option
 @schedule_argument
 @own_project_option
 def resume_schedule(connection: Connection, reference: str, project: str | None) -> None:
@@ -214,8 +198,8 @@ def resume_schedule(connection: Connection, reference: str, project: str | None)
 
     SCHEDULE is the schedule's name or ID.
     """
-    with connection.client() as client:
-        resumed = client.schedules.resume(_resolve_id(client, reference, project), project=project)
+    client = connection.client
+    resumed = client.schedules.resume(_resolve_id(client, reference, project), project=project)
     connection.print_result(
         resumed.raw,
         f"Resumed {resumed.schedule_id}. The next occurrence is at {_format(resumed.next_at)}.",
@@ -224,7 +208,6 @@ def resume_schedule(connection: Connection, reference: str, project: str | None)
 
 @schedule.command("delete")
 @pass_connection
-@json_option
 @schedule_argument
 @own_project_option
 def delete_schedule(connection: Connection, reference: str, project: str | None) -> None:
@@ -232,8 +215,8 @@ def delete_schedule(connection: Connection, reference: str, project: str | None)
 
     SCHEDULE is the schedule's name or ID.
     """
-    with connection.client() as client:
-        deleted = client.schedules.delete(_resolve_id(client, reference, project), project=project)
+    client = connection.client
+    deleted = client.schedules.delete(_resolve_id(client, reference, project), project=project)
     connection.print_result(
         {"schedule_id": deleted.schedule_id, "deleted": True}, f"Deleted {deleted.schedule_id}."
     )

@@ -19,7 +19,8 @@ from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.options import (
     Connection,
     option_with_default,
-    pass_connection,
+    pass_connection_without_json,
+    pass_credentials_option,
     projects_option,
 )
 from restante_agent.cli.wake_codes import FAILED, FALLBACK, STOPPED, WakeSafeParsing
@@ -35,7 +36,7 @@ def _avoid(code: int, wake_code: int) -> int:
 
 
 @click.command(cls=WakeSafeParsing)
-@pass_connection
+@pass_connection_without_json
 @projects_option
 @env_file_option
 @option_with_default(
@@ -54,11 +55,7 @@ def _avoid(code: int, wake_code: int) -> int:
     default=TIMEOUT_SECONDS,
     help="Maximum seconds per command.",
 )
-@click.option(
-    "--pass-credentials",
-    is_flag=True,
-    help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
-)
+@pass_credentials_option
 @click.option(
     "--hook",
     type=click.Choice(["claude", "codex"]),

@@ -146,7 +146,7 @@ async def _watch(
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda received, _: signals.append(received))
     is_woken = False
-    async with connection.async_client() as client, anyio.create_task_group() as group:
+    async with connection.open_async_client() as client, anyio.create_task_group() as group:
         directory = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
         watcher = WakeWatcher(client, directory, projects=projects, on_outage=_report_outage)
         await watcher.take_over()

@@ -50,7 +50,7 @@ async def open_proxy(
     # `?` falls back to those of the given projects. A login has its own scopes.
     scopes = ("granted?", *(f"granted:{project}" for project in options.projects))
     scope = " ".join(scopes) if connection.has_secret else None
-    client = connection.async_client(scope=scope, max_retries=TOOL_RETRY)
+    client = connection.open_async_client(scope=scope, max_retries=TOOL_RETRY)
     directory = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
     # Name the agent, so that a login made later cannot change which one the watchdog uses.
     account = replace(connection, url=client.session.base_url, client_id=client.agent_id)

@@ -149,7 +149,9 @@ def main() -> None:
     options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])
-    with ConnectionSettings(**options).client(scope=scope, max_retries=0, timeout=5.0) as client:
+    with ConnectionSettings(**options).open_client(
+        scope=scope, max_retries=0, timeout=5.0
+    ) as client:
         if DISMISSED in sys.stdin.buffer:
             return
         expires_at = elapsed_seconds() + lease_seconds
