@@ -17,7 +17,7 @@ from restante_agent import Agent, Delivery
 from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.support.world import Caller, verbs
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
-from tests.sdk.agents.list import running
+from tests.sdk.agents import running
 from tests.sdk.real_server import Account
 from tests.support.axe_core import found_by, script
 from tests.support.chromium import STEP_MILLISECONDS

@@ -13,7 +13,7 @@ import pytest
 
 from restante_agent import Client
 from restante_agent.worker import backoff, lease_table, prefetch, settlement_queue
-from tests.sdk.agents.list import ManualFetcher
+from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import FakeServer, served, transport_for

@@ -29,7 +29,7 @@ from restante_agent import (
 from restante_agent.cli.main import main
 from restante_agent.errors import RecipientRefused
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import running
+from tests.sdk.agents import running
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 
 pytestmark = pytest.mark.slow

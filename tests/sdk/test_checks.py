@@ -15,7 +15,7 @@ from restante_agent.listener.command_check import check_command
 from restante_agent.listener.processes import parse_command
 from restante_agent.webhook import Receiver
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
-from tests.sdk.agents.list import make_agent, noop_handler
+from tests.sdk.agents import make_agent, noop_handler
 from tests.sdk.conftest import BASE
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer

@@ -35,7 +35,7 @@ from restante_agent.worker.actions import (
     find_raised_outcome,
     remove_trace,
 )
-from tests.sdk.agents.list import make_agent, make_delivery
+from tests.sdk.agents import make_agent, make_delivery
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer

@@ -33,7 +33,6 @@ from restante_agent._internal.http import (
     RetryPolicy,
     Send,
     Sign,
-    Signer,
     SigningKey,
 )
 from restante_agent._internal.process_state import Jitter, LoopLocal, ProcessLocal
@@ -60,7 +59,7 @@ from restante_agent.resources.endpoints import (
     Blocking,
     Mode,
     await_endpoints,
-    get_async_class,
+    make_async_class,
     show_result_type,
 )
 from restante_agent.resources.requests import build_get
@@ -202,6 +201,16 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
         self._monotonic, self._wall, self._sleep = _monotonic, _wall, _sleep
         self._prepare_transport(http_client, find_route(self.session.base_url, proxy, ca_file))
 
+    def _find_credential(self, step: Authorize | Sign) -> Reply:
+        if isinstance(step, Sign):
+            return self.session.shared.signing.get_signer(self._wall(), step.rejected)
+        return self.session.get_cached_token(step, self._monotonic())
+
+    def _fetch(self, step: Authorize | Sign) -> Exchange[Reply]:
+        if isinstance(step, Authorize):
+            return (yield from self.session.fetch_token(step.scope, step.rejected)).value
+        return (yield from self.session.fetch_signer(self._key_file, self._wall(), step.rejected))
+
     @abstractmethod
     def _prepare_transport(self, http: Http | None, route: Route) -> None:
         """Arrange for each process or event loop to open its own connections on first use."""
@@ -307,26 +316,12 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
 
     def _get_credential(self, step: Authorize | Sign) -> Reply | RestanteError:
         try:
-            if isinstance(step, Sign):
-                return self._get_signer(step)
-            return self._get_token(step)
+            if found := self._find_credential(step):
+                return found
+            with self._transport.get().locks[type(step)]:
+                return self._find_credential(step) or self._run(self._fetch(step))
         except RestanteError as error:
             return error
-
-    def _get_token(self, step: Authorize) -> str:
-        if token := self.session.get_cached_token(step, self._monotonic()):
-            return token
-        with self._transport.get().token_lock:
-            if token := self.session.get_cached_token(step, self._monotonic()):
-                return token
-            return self._run(self.session.fetch_token(step.scope, step.rejected)).value
-
-    def _get_signer(self, step: Sign) -> Signer | None:
-        now = self._wall()
-        if signer := self.session.shared.signing.get_signer(now, step.rejected):
-            return signer
-        with self._transport.get().key_lock:
-            return self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
 
 
 class FrameStream(Protocol):
@@ -343,7 +338,7 @@ class AsyncApi(_BaseClient[Async], ABC):
     """The API's methods as coroutines."""
 
     def _open(self, kind: type[R]) -> R:
-        return super()._open(get_async_class(kind))
+        return super()._open(make_async_class(kind))
 
     @abstractmethod
     def subscribe(
@@ -417,26 +412,12 @@ class AsyncClient(AsyncApi, _HttpClient[Async, httpx2.AsyncClient]):
 
     async def _get_credential(self, step: Authorize | Sign) -> Reply | RestanteError:
         try:
-            if isinstance(step, Sign):
-                return await self._get_signer(step)
-            return await self._get_token(step)
+            if found := self._find_credential(step):
+                return found
+            async with (await self._transport.get()).locks[type(step)]:
+                return self._find_credential(step) or await self._run(self._fetch(step))
         except RestanteError as error:
             return error
-
-    async def _get_token(self, step: Authorize) -> str:
-        if token := self.session.get_cached_token(step, self._monotonic()):
-            return token
-        async with (await self._transport.get()).token_lock:
-            if token := self.session.get_cached_token(step, self._monotonic()):
-                return token
-            return (await self._run(self.session.fetch_token(step.scope, step.rejected))).value
-
-    async def _get_signer(self, step: Sign) -> Signer | None:
-        now = self._wall()
-        if signer := self.session.shared.signing.get_signer(now, step.rejected):
-            return signer
-        async with (await self._transport.get()).key_lock:
-            return await self._run(self.session.fetch_signer(self._key_file, now, step.rejected))
 
 
 class BlockingAdapter(AsyncApi):

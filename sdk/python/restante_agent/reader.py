@@ -13,21 +13,18 @@ from restante_agent._internal.checks import check_blocking_function, check_clien
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import Jitter, ProcessLocal
 from restante_agent._internal.state_directory import state_directory
-from restante_agent.client import Client
+from restante_agent.client import BlockingAdapter, Client, run_blocking
 from restante_agent.errors import (
     ACCESS_ERRORS,
     TRANSIENT_ERRORS,
     CursorGone,
-    IntermediaryError,
-    NotFound,
     RestanteError,
-    UnexpectedResponse,
     get_retry_after,
 )
-from restante_agent.types import Page, State
+from restante_agent.types import Page
 from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
 from restante_agent.worker.journal import Journal, Position
-from restante_agent.worker.loop import Recovery, get_resume_position
+from restante_agent.worker.loop import Recovery, recover_position
 
 LONG_POLL_SECONDS = 30
 
@@ -138,23 +135,9 @@ class Reader:
                 epoch=position.epoch if position else None,
             )
         except CursorGone as error:
-            self._recover_position(error)
+            api, journal = BlockingAdapter(self._client), self._journal.get()
+            self._position = run_blocking(recover_position(api, error, self._recovery, journal))
             return None
-
-    def _recover_position(self, error: CursorGone) -> None:
-        snapshot: State | None = None
-        if error.state_url is not None:
-            try:
-                snapshot = self._client.inbox.state(error.state_url)
-            except IntermediaryError:
-                raise
-            except (NotFound, UnexpectedResponse):
-                log.info("The state at %s is not available", error.state_url)
-        if self._recovery is not None:
-            self._recovery(error, snapshot)
-        position = get_resume_position(error, snapshot)
-        self._journal.get().reset(position)
-        self._position = position
 
     def _back_off(self, error: RestanteError, failures: int) -> None:
         if isinstance(error, ACCESS_ERRORS):

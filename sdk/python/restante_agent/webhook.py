@@ -30,7 +30,7 @@ from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.signing import content_digest, signature_base
 from restante_agent.errors import UnexpectedResponse, parse_error
 from restante_agent.protocol.network import find_route
-from restante_agent.protocol.transport import lowercase_headers, open_http, translate_errors
+from restante_agent.protocol.transport import open_http, translate_errors
 
 __all__ = ["ChallengeResponse", "Delivery", "Receiver", "VerificationError", "make_key_fetcher"]
 
@@ -199,9 +199,7 @@ def make_key_fetcher(
     def fetch() -> dict[str, Any]:
         with translate_errors(route), open_http(route) as http:
             raw = http.get(url, headers=route.get_headers(url), timeout=5.0)
-        response = Response(
-            status=raw.status_code, headers=lowercase_headers(raw.headers), content=raw.content
-        )
+        response = Response(status=raw.status_code, headers=dict(raw.headers), content=raw.content)
         if not response.is_json_success:
             raise parse_error(response.status, response.headers, response.content)
         jwks: dict[str, Any] = parse_json_body(response)

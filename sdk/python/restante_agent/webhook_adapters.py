@@ -144,7 +144,7 @@ class AsgiReceiver:
         await send({"type": "http.response.body", "body": content})
 
     async def _respond(self, scope: Mapping[str, Any], body: bytes) -> _Response:
-        headers = combine_headers(
+        headers = _combine_headers(
             (name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]
         )
         raw = scope.get("raw_path")
@@ -194,7 +194,7 @@ async def _call_handler(
     return b"", await _settle(client, received, returned), {}
 
 
-def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+def _combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Return headers by lower-case name, joining repeated ones (RFC 9110 section 5.3)."""
     headers: dict[str, str] = {}
     for raw_name, value in pairs:

@@ -13,7 +13,7 @@ from restante_agent.listener.child_process import ChildProcess
 from restante_agent.types import StopReason
 from testkit.processes import is_running
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import make_delivery
+from tests.sdk.agents import make_delivery
 
 FOREVER = "while :; do sleep 0.1; done"
 

@@ -24,7 +24,7 @@ from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx, replaced
-from tests.sdk.agents.list import ManualFetcher
+from tests.sdk.agents import ManualFetcher
 from tests.sdk.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
 from tests.sdk.auth.test_device_flow import Device
 from tests.sdk.conftest import ManualClock, make_client

@@ -22,7 +22,7 @@ from restante_agent.errors import (
 from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, ReconnectBackoff
 from restante_agent.worker.journal import Position
 from restante_agent.worker.loop import PROJECT_RETRY_SECONDS
-from tests.sdk.agents.list import ManualFetcher, claim_requests
+from tests.sdk.agents import ManualFetcher, claim_requests
 from tests.sdk.conftest import AccessDenial, ManualClock, make_client, pass_through
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem

@@ -16,7 +16,7 @@ from restante_agent._internal.state_directory import state_directory
 from restante_agent.errors import InvalidClient
 from restante_agent.types import StopReason
 from restante_agent.worker.journal import Journal, Position
-from tests.sdk.agents.list import LONG_LEASE_SECONDS
+from tests.sdk.agents import LONG_LEASE_SECONDS
 from tests.sdk.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.fake_server import FakeServer
 

@@ -17,7 +17,7 @@ from testkit.ports import free_port, is_free
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import running
+from tests.sdk.agents import running
 from tests.sdk.real_server import Account, Server
 from tests.sdk_js.node_tests import PACKAGE
 from tests.support.npm import node

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from restante_agent.types import StopReason
 from restante_agent.worker.lease_table import LeaseTable
-from tests.sdk.agents.list import make_delivery
+from tests.sdk.agents import make_delivery
 
 
 @given(st.floats(1.0, 43_200.0), st.integers(0, 2**32))

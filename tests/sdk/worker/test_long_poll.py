@@ -14,7 +14,7 @@ from restante_agent.client import run_blocking
 from restante_agent.types import Summary
 from restante_agent.worker import loop
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import ManualFetcher, claim_requests, make_agent, noop_handler, running
+from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, noop_handler, running
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_server import ConnectionBroken, FakeServer

@@ -11,7 +11,7 @@ import pytest
 from restante_agent import Ack, AskFailed, AttemptFailed, Delivery, Reject, Release
 from restante_agent.types import FailureOutcome, StopReason
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import (
+from tests.sdk.agents import (
     LONG_LEASE_SECONDS,
     is_streaming,
     make_agent,

@@ -55,7 +55,7 @@ from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import CompletedEvent
 from restante_agent.worker.loop import Worker, WorkerConfig
 from restante_agent.worker.state import Outcome, WorkerState
-from tests.sdk.agents.list import make_delivery
+from tests.sdk.agents import make_delivery
 
 TURN = Turn(ack=Ack({"n": 1}), memory=(MemoryWrite("p", "k", 1),))
 

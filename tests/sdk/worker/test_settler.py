@@ -15,7 +15,7 @@ from restante_agent.client import run_blocking
 from restante_agent.worker.journal import Position
 from restante_agent.worker.settlement_queue import MAX_BATCH_BYTES
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import ManualFetcher, claim_requests, make_agent, make_delivery, running
+from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, make_delivery, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer

@@ -11,7 +11,7 @@ import pytest
 
 from restante_agent import Agent, Client, Delivery, NotFound
 from restante_agent.types import StopReason
-from tests.sdk.agents.list import claim_requests, make_agent, noop_handler, running
+from tests.sdk.agents import claim_requests, make_agent, noop_handler, running
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import FakeServer
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import claim_requests, is_streaming, make_agent, noop_handler, running
+from tests.sdk.agents import claim_requests, is_streaming, make_agent, noop_handler, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import problem
 from tests.sdk.fake_server import FakeServer

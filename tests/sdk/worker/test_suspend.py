@@ -18,7 +18,7 @@ from restante_agent.types import StopReason
 from restante_agent.worker.agent import _runs
 from restante_agent.worker.state import WorkerState
 from testkit.waiting import wait_until
-from tests.sdk.agents.list import make_agent, noop_handler, running
+from tests.sdk.agents import make_agent, noop_handler, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer, served

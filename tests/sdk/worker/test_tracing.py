@@ -26,7 +26,7 @@ from restante_agent import (
     Reject,
 )
 from restante_agent.protocol import tracing
-from tests.sdk.agents.list import make_agent
+from tests.sdk.agents import make_agent
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer

@@ -12,7 +12,12 @@ from random import Random
 from typing import Any, TypeAlias, TypeVar
 
 from restante_agent import _json
-from restante_agent.errors import RestanteError, UnexpectedResponse, Unreachable, get_retry_after
+from restante_agent.errors import (
+    RestanteError,
+    UnexpectedResponse,
+    Unreachable,
+    get_retry_after,
+)
 
 T = TypeVar("T")
 
@@ -194,3 +199,22 @@ def parse_json_body(response: Response) -> Any:
             f"The response is not JSON (HTTP {response.status}, {content_type}). Check that the URL"
             " is a Restante server."
         ) from error
+
+
+class Backoff:
+    """The attempts and waits that one call has used."""
+
+    def __init__(self, policy: RetryPolicy, random: Random) -> None:
+        self._policy, self._random = policy, random
+        self._attempts, self._waited = 0, 0.0
+
+    def pause_or_raise(self, error: RestanteError) -> Pause:
+        """Return the pause before the next attempt, or raise `error` if there is to be none."""
+        self._attempts += 1
+        wait = self._policy.wait_before(
+            self._attempts, error, waited_seconds=self._waited, random=self._random
+        )
+        if wait is None:
+            raise error
+        self._waited += wait
+        return Pause(wait)

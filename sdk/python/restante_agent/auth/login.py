@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from restante_agent import _json
 from restante_agent._internal.http import (
+    Backoff,
     Exchange,
     Pause,
     Reply,
@@ -331,7 +332,7 @@ def refresh_login(
         LoginBusy: Another process holds the store's lock, or the keychain is locked.
 
     """
-    attempt, waited = 0, 0.0
+    backoff = Backoff(retry, random)
     while True:
         yield from _acquire_lock(login.store, random)
         try:
@@ -340,14 +341,8 @@ def refresh_login(
             login.store.unlock()
         if isinstance(result, Token):
             return result
-        if result is None:
-            continue
-        attempt += 1
-        wait = retry.wait_before(attempt, result, waited_seconds=waited, random=random)
-        if wait is None:
-            raise result
-        waited += wait
-        yield Pause(wait)
+        if result is not None:
+            yield backoff.pause_or_raise(result)
 
 
 def _try_refresh(

@@ -11,8 +11,8 @@ from restante_agent import _json
 from restante_agent._internal.http import (
     NO_RETRY,
     Authorize,
+    Backoff,
     Exchange,
-    Pause,
     Reply,
     Request,
     Response,
@@ -126,7 +126,7 @@ class ApiSession:
 
     def exchange(self, request: Request) -> Exchange[Response]:
         """Send a request with retries. Return its response, or raise the last attempt's error."""
-        send, backoff = self._build_send(request), _Backoff(self)
+        send, backoff = self._build_send(request), Backoff(self.retry, self.random)
         rejected_token = rejected_key = None
         signature_retries, probed, retried = 0, False, False
         while True:
@@ -185,7 +185,7 @@ class ApiSession:
                 credentials, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh
             )
             return token
-        requested, backoff = scope or credentials.scope or "", _Backoff(self)
+        requested, backoff = scope or credentials.scope or "", Backoff(self.retry, self.random)
         while True:
             reply = yield build_form_post(
                 self.base_url + TOKEN_PATH,
@@ -222,7 +222,7 @@ class ApiSession:
 
     def _request_signing_key(self) -> Exchange[Response]:
         """Request the credential's shared key. As for a token, a refusal is an access error."""
-        backoff, rejections = _Backoff(self), 0
+        backoff, rejections = Backoff(self.retry, self.random), 0
         while True:
             started_at = self.monotonic()
             # The server returns a key only for a recently issued token.
@@ -313,25 +313,6 @@ class ApiSession:
         if version and version != self.shared.server_version:
             self.shared.server_version = version
             log.info("Connected to server version %s", version)
-
-
-class _Backoff:
-    """The attempts and waits that one call has used."""
-
-    def __init__(self, session: ApiSession) -> None:
-        self._policy, self._random = session.retry, session.random
-        self._attempts, self._waited = 0, 0.0
-
-    def pause_or_raise(self, error: RestanteError) -> Pause:
-        """Return the pause before the next attempt, or raise `error` if there is to be none."""
-        self._attempts += 1
-        wait = self._policy.wait_before(
-            self._attempts, error, waited_seconds=self._waited, random=self._random
-        )
-        if wait is None:
-            raise error
-        self._waited += wait
-        return Pause(wait)
 
 
 def _is_success(request: Request, response: Response) -> bool:

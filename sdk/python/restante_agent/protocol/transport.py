@@ -16,12 +16,14 @@ import httpx2
 
 from restante_agent._internal.clock import count_steps
 from restante_agent._internal.http import (
+    Authorize,
     Exchange,
     NoResponse,
     Pause,
     Reply,
     Response,
     Send,
+    Sign,
     is_event_stream,
 )
 from restante_agent.auth.signing import signature_headers
@@ -94,7 +96,7 @@ class Transport:
     ) -> None:
         self._route, self._monotonic = route or find_route(""), monotonic
         self._pools = _Pools(partial(open_http, self._route), http)
-        self.token_lock, self.key_lock = Lock(), Lock()  # Each lets one thread fetch a credential.
+        self.locks = {Authorize: Lock(), Sign: Lock()}  # Each lets one thread fetch a credential.
 
     def send(
         self, step: Send, streams: list[httpx2.Response] | None = None
@@ -148,7 +150,7 @@ class AsyncTransport:
     ) -> None:
         self._route, self._monotonic = route, monotonic
         self._pools = _Pools(partial(_open_async_http, route), http)
-        self.token_lock, self.key_lock = anyio.Lock(), anyio.Lock()
+        self.locks = {Authorize: anyio.Lock(), Sign: anyio.Lock()}
 
     async def send(
         self, step: Send, streams: list[httpx2.Response] | None
@@ -260,11 +262,6 @@ def _adjust_limits(limits: httpx2.Limits, route: Route) -> httpx2.Limits:
     return limits if route.proxy is None else LONG_POLL_LIMITS
 
 
-def lowercase_headers(headers: httpx2.Headers) -> dict[str, str]:
-    """Return the headers as a dict with lower-case names."""
-    return {name.lower(): value for name, value in headers.items()}
-
-
 @lru_cache(maxsize=32)  # Parsing is slow, and most requests go to the same few URLs.
 def _parse_url(url: str) -> httpx2.URL:
     return httpx2.URL(url)
@@ -307,7 +304,7 @@ def _to_response(
 ) -> Response:
     return Response(
         status=raw.status_code,
-        headers=lowercase_headers(raw.headers),
+        headers=dict(raw.headers),
         content=content,
         sent_at=sent_at,
         received_at=received_at,

@@ -82,6 +82,6 @@ def await_endpoints(kind: type[T]) -> type[T]:
     return kind
 
 
-def get_async_class(kind: type[T]) -> type[T]:
+def make_async_class(kind: type[T]) -> type[T]:
     """Return the subclass of a resource that an async client uses."""
     return await_endpoints(type(f"Async{kind.__name__}", (kind,), {"__doc__": kind.__doc__}))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 from restante_agent._internal.http import Request
 from restante_agent.resources.base import Call, build_parser
@@ -92,25 +93,10 @@ class Events(Resource[Mode]):
 
     @endpoint
     def list_if_changed(
-        self,
-        etag: str,
-        after_cursor: int | None = None,
-        *,
-        limit: int | None = None,
-        projects: Sequence[str] | None = None,
-        status: str | None = None,
-        wait_seconds: int | None = None,
-        epoch: str | None = None,
+        self, etag: str, after_cursor: int | None = None, **options: Any
     ) -> Call[Page | None]:
-        """Return a page like `list`, or None if the page still has this `etag`."""
-        call = Events[Unsent](self.session).list(
-            after_cursor,
-            limit=limit,
-            projects=projects,
-            status=status,
-            wait_seconds=wait_seconds,
-            epoch=epoch,
-        )
+        """Return a page like `list`, with its options, or None if the page still has this `etag`."""
+        call = Events[Unsent](self.session).list(after_cursor, **options)
         request = replace(call.request, headers={"if-none-match": etag})
         return Call(
             request, lambda response: None if response.status == 304 else call.parse(response)

@@ -120,26 +120,17 @@ class WorkerConfig:
         check_projects(self.projects)
         if self.recovery is not None:
             check_blocking_function(self.recovery, "recovery", "error", "state")
-        if not 1 <= self.concurrency <= 1000:
-            raise ConfigurationError(
-                f"concurrency must be between 1 and 1000, but it is {self.concurrency}."
-            )
-        if not 0 <= self.max_waiting <= 1000:
-            raise ConfigurationError(
-                f"max_waiting must be between 0 and 1000, but it is {self.max_waiting}."
-            )
-        if not 1 <= self.lease_seconds <= 43_200:
-            raise ConfigurationError(
-                f"lease_seconds must be between 1 and 43200, but it is {self.lease_seconds}."
-            )
-        if self.drain_seconds < 0:
-            raise ConfigurationError(
-                f"drain_seconds must be at least 0, but it is {self.drain_seconds}."
-            )
-        if self.give_up_seconds is not None and self.give_up_seconds < 0:
-            raise ConfigurationError(
-                f"give_up_seconds must be at least 0, but it is {self.give_up_seconds}."
-            )
+        _check_range("concurrency", self.concurrency, 1, 1000)
+        _check_range("max_waiting", self.max_waiting, 0, 1000)
+        _check_range("lease_seconds", self.lease_seconds, 1, 43_200)
+        _check_range("drain_seconds", self.drain_seconds, 0)
+        _check_range("give_up_seconds", self.give_up_seconds or 0, 0)
+
+
+def _check_range(name: str, value: float, low: int, high: float = math.inf) -> None:
+    if not low <= value <= high:
+        allowed = f"at least {low}" if high == math.inf else f"between {low} and {high}"
+        raise ConfigurationError(f"{name} must be {allowed}, but it is {value}.")
 
 
 class Runtime(Protocol):
@@ -581,7 +572,9 @@ class Fetcher:
                 self._inherited_leases_settled = True
             await self.recover_attempts(self._client)
             if self._cursor_error is not None:
-                await self._recover_position(self._cursor_error)
+                gone, hook = self._cursor_error, self._config.recovery
+                self._position = await recover_position(self._client, gone, hook, self._journal)
+                self._cursor_error = None
             await self._refresh_head()
             return await self._claim(limit, prefetch, probe=probe)
         except CursorGone as error:
@@ -711,22 +704,6 @@ class Fetcher:
                 state.lapsed_claims.add(claim_id)
                 raise
 
-    async def _recover_position(self, error: CursorGone) -> None:
-        """Fetch the state, call the recovery hook, and continue from the server's position."""
-        snapshot: State | None = None
-        if error.state_url is not None:
-            try:
-                snapshot = await fetch_consistent_state(self._client, error.state_url)
-            except IntermediaryError:
-                raise
-            except (NotFound, InsufficientScope, UnexpectedResponse):
-                log.info("The state at %s is not available", error.state_url)
-        if self._config.recovery is not None:
-            self._config.recovery(error, snapshot)
-        position = get_resume_position(error, snapshot)
-        self._journal.reset(position)
-        self._position, self._cursor_error = position, None
-
     async def _refresh_head(self) -> None:
         """Fetch the inbox's head now and then while no stream reports it."""
         now = self._state.clock.monotonic()
@@ -794,8 +771,20 @@ def _exit_forked_handler(error: BaseException | None) -> NoReturn:
     os._exit(code or 0)
 
 
-def get_resume_position(error: CursorGone, snapshot: State | None) -> Position:
-    """Return the position to continue from after `CursorGone`."""
-    if snapshot is None:
-        return Position(error.head, error.epoch)
-    return Position(snapshot.cursor, snapshot.epoch)
+async def recover_position(
+    client: AsyncApi, error: CursorGone, recovery: Recovery | None, journal: Journal
+) -> Position:
+    """Fetch the state, call the recovery hook, and save and return the position to continue from."""
+    snapshot, position = None, Position(error.head, error.epoch)
+    if error.state_url is not None:
+        try:
+            snapshot = await fetch_consistent_state(client, error.state_url)
+            position = Position(snapshot.cursor, snapshot.epoch)
+        except IntermediaryError:
+            raise
+        except (NotFound, InsufficientScope, UnexpectedResponse):
+            log.info("The state at %s is not available", error.state_url)
+    if recovery is not None:
+        recovery(error, snapshot)
+    journal.reset(position)
+    return position
