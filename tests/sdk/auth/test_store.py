@@ -286,7 +286,7 @@ def test_lock_is_exclusive(tmp_path: Path) -> None:
 
 
 def find(base: Path, url: str | None, client: str | None) -> SavedLogin:
-    return find_login(url, client, base=base, environ={})
+    return find_login(url, client, base=base)
 
 
 def test_find_login_requires_exactly_one_match(tmp_path: Path) -> None:

@@ -268,12 +268,7 @@ def _read_ended_file(path: Path) -> dict[str, Any] | None:
 
 
 def list_logins(
-    server: str | None,
-    agent: str | None,
-    *,
-    base: Path | None = None,
-    environ: Mapping[str, str] | None = None,
-    ended: bool = False,
+    server: str | None, agent: str | None, *, base: Path | None = None, ended: bool = False
 ) -> list[SavedLogin]:
     """Return the saved logins for a validated base URL and an agent's name or ID. None is any.
 
@@ -292,7 +287,6 @@ def list_logins(
             agent_name=document.get("agent_name"),
             ca_file=document.get("ca_file"),
             base=base,
-            environ=environ,
         )
         if (
             login.path.parent == path.parent
@@ -317,20 +311,13 @@ def _describe_all(logins: Sequence[SavedLogin]) -> str:
     return ", ".join(login.describe() for login in logins)
 
 
-def find_login(
-    url: str | None,
-    client_id: str | None,
-    *,
-    base: Path | None = None,
-    environ: Mapping[str, str] | None = None,
-) -> SavedLogin:
+def find_login(url: str | None, client_id: str | None, *, base: Path | None = None) -> SavedLogin:
     """Return the login that ``restante-agent login`` stored for a server and an agent.
 
     Args:
         url: The server's base URL, or None for any server.
         client_id: The agent's name or ID (``agt_...``), or None for any agent.
         base: The state directory to search. Default: the user's state directory.
-        environ: The environment in which to look for RESTANTE_AGENT_KEY. Default: `os.environ`.
 
     Raises:
         ConfigurationError: No login matches, several match, or a login file is unusable.
@@ -343,11 +330,11 @@ def find_login(
         raise ConfigurationError(
             f"{agent} is a service, and only agents can log in. Set RESTANTE_CLIENT_SECRET."
         )
-    if login := choose_login(list_logins(server, agent, base=base, environ=environ)):
+    if login := choose_login(list_logins(server, agent, base=base)):
         return login
     if ended := list_logins(server, agent, base=base, ended=True):
         raise LoginExpired("invalid_grant", " ".join(login.describe_end() for login in ended))
-    if others := list_logins(None, None, base=base, environ=environ):
+    if others := list_logins(None, None, base=base):
         advice = f"The saved logins are: {_describe_all(others)}. To add one, run"
     else:
         advice = "Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET, or run"

@@ -6,7 +6,7 @@ import os
 import re
 import sqlite3
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from io import FileIO
@@ -76,13 +76,7 @@ class Journal:
     Windows, `add` writes to the database.
     """
 
-    def __init__(
-        self,
-        path: Path,
-        *,
-        limit: int = 10_000,
-        sleep: Callable[[float], None] = time.sleep,
-    ) -> None:
+    def __init__(self, path: Path, *, limit: int = 10_000) -> None:
         self._limit, self._lock = limit, Lock()
         self._wal_path = Path(f"{path.resolve()}-wal")
         self._recent_path = Path(f"{path.resolve()}-recent")
@@ -92,7 +86,7 @@ class Journal:
             self._db = sqlite3.connect(
                 path, timeout=15.0, isolation_level=None, check_same_thread=False
             )
-            _create_schema(self._db, sleep)
+            _create_schema(self._db)
         except (OSError, sqlite3.DatabaseError) as error:
             raise ConfigurationError(
                 f"Cannot open {path}, the SQLite file that records completed events ({error}). "
@@ -220,7 +214,7 @@ class Journal:
             os.fsync(file)
 
 
-def _create_schema(db: sqlite3.Connection, sleep: Callable[[float], None]) -> None:
+def _create_schema(db: sqlite3.Connection) -> None:
     # The switch to WAL ignores the busy timeout, so retry if another process is creating the file.
     for attempt in range(100):
         try:
@@ -229,6 +223,6 @@ def _create_schema(db: sqlite3.Connection, sleep: Callable[[float], None]) -> No
         except sqlite3.OperationalError:
             if attempt == 99:
                 raise
-            sleep(0.05)
+            time.sleep(0.05)
     db.execute("PRAGMA synchronous = NORMAL")
     db.executescript(_SCHEMA)
