@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TextIO
+from typing import Any, TextIO
 
 import click
 
@@ -46,18 +46,14 @@ def callback() -> None:
     help="Whether to post the events, or only a notification that events are available.",
 )
 def register_callback(
-    connection: Connection,
-    endpoint: str,
-    projects: tuple[str, ...],
-    signing_secret_file: TextIO,
-    mode: str,
+    connection: Connection, endpoint: str, signing_secret_file: TextIO, **options: Any
 ) -> None:
     """Register a callback. A tenant admin must then approve it.
 
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
     """
     secret = signing_secret_file.readline().strip()
-    created = connection.client.callbacks.create(endpoint, secret, projects=projects, mode=mode)
+    created = connection.client.callbacks.create(endpoint, secret, **options)
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )

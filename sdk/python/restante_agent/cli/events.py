@@ -13,6 +13,7 @@ from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
+    combine_options,
     event_options,
     id_argument,
     idempotency_option,
@@ -47,6 +48,7 @@ event_argument = id_argument("event_id", "evt_", "Use the ID that `claim` printe
 generation_option = click.option(
     "--generation", type=int, required=True, help="The claim generation that `claim` printed."
 )
+lease_options = combine_options(pass_connection, event_argument, generation_option)
 
 
 @click.command()
@@ -118,9 +120,7 @@ def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> 
 
 
 @click.command()
-@pass_connection
-@event_argument
-@generation_option
+@lease_options
 @click.option(
     "--result", type=json_result, metavar="JSON", help="Any JSON value, @file, or - for stdin."
 )
@@ -138,9 +138,7 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 
 
 @click.command()
-@pass_connection
-@event_argument
-@generation_option
+@lease_options
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed again."
 )
@@ -183,9 +181,7 @@ def release(
 
 
 @click.command()
-@pass_connection
-@event_argument
-@generation_option
+@lease_options
 @click.option("--reason", required=True, help="Reason for the rejection.")
 def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
     """Move an event to quarantine (the dead-letter queue)."""
@@ -194,9 +190,7 @@ def reject(connection: Connection, event_id: str, generation: int, reason: str) 
 
 
 @click.command()
-@pass_connection
-@event_argument
-@generation_option
+@lease_options
 @click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
 @click.option(
     "--progress",

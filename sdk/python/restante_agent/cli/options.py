@@ -7,7 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import datetime
 from json import JSONDecodeError
 from pathlib import Path
@@ -128,6 +128,7 @@ def pass_connection_without_json(command: Callable[..., None]) -> Callable[..., 
     )
     @click.option(
         "--client-secret-file",
+        "secret_file",
         type=FILE_PATH,
         help="File that contains the client secret. Default: RESTANTE_CLIENT_SECRET, or the"
         " credentials saved by `login`.",
@@ -152,16 +153,8 @@ def pass_connection_without_json(command: Callable[..., None]) -> Callable[..., 
     )
     @functools.wraps(command)
     def wrapper(**options: Any) -> None:
-        connection = Connection(
-            url=options.pop("url"),
-            client_id=options.pop("client_id"),
-            secret=os.environ.get("RESTANTE_CLIENT_SECRET"),
-            secret_file=options.pop("client_secret_file"),
-            state_dir=options.pop("state_dir"),
-            as_json=options.pop("as_json", False),
-            proxy=options.pop("proxy"),
-            ca_file=options.pop("ca_file"),
-        )
+        given = {f.name: options.pop(f.name) for f in fields(Connection) if f.name in options}
+        connection = Connection(secret=os.environ.get("RESTANTE_CLIENT_SECRET"), **given)
         try:
             command(connection, **options)
         except OptionError as error:

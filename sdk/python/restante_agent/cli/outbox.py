@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
+from functools import wraps
 from importlib.util import find_spec
 from itertools import chain
 from threading import Event, Timer
@@ -60,6 +61,18 @@ database_option = env_option(
 )
 
 
+def pass_database_url(command: Callable[..., None]) -> Callable[..., None]:
+    """Add --database-url and --json to a command that needs no server, and report its errors."""
+
+    def wrapper(**options: Any) -> None:
+        try:
+            command(**options)
+        except RestanteError as error:
+            exit_with_error(error, as_json=options["as_json"])
+
+    return database_option(json_option(wraps(command)(wrapper)))
+
+
 class _Range(click.FloatRange):
     """A range that also rejects NaN."""
 
@@ -82,26 +95,24 @@ def outbox() -> None:
 
 
 @outbox.command()
-@database_option
-@json_option
+@pass_database_url
 @click.option(
     "--print", "print_only", is_flag=True, help="Print the SQL for a migration. Do not connect."
 )
 def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
     """Create or upgrade restante_outbox and restante_outbox_poison."""
-    with _report_errors(as_json=as_json):
-        if print_only:
-            statements = list(chain(*build_ddl(get_dialect(database_url)).values()))
-            if as_json:
-                print_json({"statements": statements})
-            else:
-                print(*statements, sep=";\n", end=";\n")
-            return
-        with _open_database(database_url) as database:
-            from restante_agent.outbox.schema_check import check_schema, require_passed
+    if print_only:
+        statements = list(chain(*build_ddl(get_dialect(database_url)).values()))
+        if as_json:
+            print_json({"statements": statements})
+        else:
+            print(*statements, sep=";\n", end=";\n")
+        return
+    with _open_database(database_url) as database:
+        from restante_agent.outbox.schema_check import check_schema, require_passed
 
-            created, added = database.create_tables(), database.add_columns()
-            require_passed(check_schema(database))
+        created, added = database.create_tables(), database.add_columns()
+        require_passed(check_schema(database))
     if as_json:
         print_json({"created": created, **({"added_columns": added} if added else {})})
         return
@@ -243,14 +254,13 @@ def relay(
 
 
 @outbox.command()
-@database_option
-@json_option
+@pass_database_url
 @click.option(
     "--all", "include_resolved", is_flag=True, help="Include replayed and dismissed rows."
 )
 def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
     """List the rows that could not be published (poison rows)."""
-    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+    with _open_database(database_url) as database:
         from restante_agent.outbox.poison import list_poison
 
         database.require_tables()
@@ -267,8 +277,7 @@ def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
 
 
 @outbox.command()
-@database_option
-@json_option
+@pass_database_url
 @click.option(
     "--key",
     "keys",
@@ -278,7 +287,7 @@ def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
 def replay(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
     """Queue poison rows again, with their original keys. A relay then publishes them."""
     result: dict[str, list[str]] = {"replayed": [], "already_in_outbox": []}
-    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+    with _open_database(database_url) as database:
         from restante_agent.outbox import poison
 
         database.require_tables()
@@ -293,8 +302,7 @@ def replay(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
 
 
 @outbox.command()
-@database_option
-@json_option
+@pass_database_url
 @click.option(
     "--key",
     "keys",
@@ -308,7 +316,7 @@ def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
     `status` no longer counts the rows, but they stay in restante_outbox_poison. `replay --key` can
     still queue them.
     """
-    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+    with _open_database(database_url) as database:
         from restante_agent.outbox import poison
 
         database.require_tables()
@@ -320,8 +328,7 @@ def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
 
 
 @outbox.command()
-@database_option
-@json_option
+@pass_database_url
 @click.option("--prometheus", is_flag=True, help="Print metrics in the Prometheus text format.")
 @click.option(
     "--max-age",
@@ -337,7 +344,7 @@ def status(*, database_url: str, as_json: bool, prometheus: bool, max_age: float
     """
     if as_json and prometheus:
         raise click.UsageError("Pass either --json or --prometheus, but not both.")
-    with _report_errors(as_json=as_json), _open_database(database_url) as database:
+    with _open_database(database_url) as database:
         from restante_agent.outbox.queues import Queues
 
         database.require_tables()
@@ -371,14 +378,6 @@ def _open_database(url: str) -> Database:
     from restante_agent.outbox.database import Database
 
     return Database(url)
-
-
-@contextmanager
-def _report_errors(*, as_json: bool = False) -> Iterator[None]:
-    try:
-        yield
-    except RestanteError as error:
-        exit_with_error(error, as_json=as_json)
 
 
 @contextmanager

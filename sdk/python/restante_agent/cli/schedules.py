@@ -10,6 +10,7 @@ import click
 from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
+    combine_options,
     event_options,
     idempotency_option,
     option_with_default,
@@ -25,6 +26,7 @@ from restante_agent.types import Publication, Schedule
 
 ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
 schedule_argument = click.argument("reference", metavar="SCHEDULE")
+schedule_options = combine_options(pass_connection, schedule_argument, own_project_option)
 
 
 def _require_quoted(
@@ -150,9 +152,7 @@ def list_schedules(connection: Connection, project: str | None) -> None:
 
 
 @schedule.command("show")
-@pass_connection
-@schedule_argument
-@own_project_option
+@schedule_options
 def show_schedule(connection: Connection, reference: str, project: str | None) -> None:
     """Show a schedule, its event, and why it is paused or delayed.
 
@@ -176,9 +176,7 @@ def show_schedule(connection: Connection, reference: str, project: str | None) -
 
 
 @schedule.command("pause")
-@pass_connection
-@schedule_argument
-@own_project_option
+@schedule_options
 def pause_schedule(connection: Connection, reference: str, project: str | None) -> None:
     """Stop publishing until the schedule is resumed.
 
@@ -190,9 +188,7 @@ def pause_schedule(connection: Connection, reference: str, project: str | None) 
 
 
 @schedule.command("resume")
-@pass_connection
-@schedule_argument
-@own_project_option
+@schedule_options
 def resume_schedule(connection: Connection, reference: str, project: str | None) -> None:
     """Resume a schedule. Occurrences from the pause are not published.
 
@@ -207,9 +203,7 @@ def resume_schedule(connection: Connection, reference: str, project: str | None)
 
 
 @schedule.command("delete")
-@pass_connection
-@schedule_argument
-@own_project_option
+@schedule_options
 def delete_schedule(connection: Connection, reference: str, project: str | None) -> None:
     """Delete a schedule. Its events stay in their inboxes.
 

@@ -106,7 +106,7 @@ def plan_service(
     shell = {name: value for name, value in os.environ.items() if value and name not in loaded}
     variables = _get_defaults() | environment.select_settings(shell)
     needed, warnings = _find_needed_variables(options), []
-    if not options["client_secret_file"] and not os.environ.get(_SECRET_VARIABLE):
+    if not options["secret_file"] and not os.environ.get(_SECRET_VARIABLE):
         try:
             login = find_login(options["url"], options["client_id"], base=options["state_dir"])
         except (ConfigurationError, LoginExpired) as error:
@@ -177,7 +177,7 @@ def _find_needed_variables(options: Mapping[str, Any]) -> set[str]:
     needed = {"RESTANTE_URL", HEADERS_VARIABLE}
     for command in (options["command"], options["only_if"], options["on_result"]):
         needed |= environment.find_references(command or "")
-    if not options["client_secret_file"]:
+    if not options["secret_file"]:
         needed.add(_SECRET_VARIABLE)
     if harness := options["harness"]:
         needed |= environment.find_harness_secrets(harness, os.environ)
