@@ -22,10 +22,7 @@ from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.types import ClaimedEvent
 from restante_agent.types.decoding import decode
-from restante_agent.types.outcomes import (
-    AttemptFailed,
-    Outage,
-)
+from restante_agent.types.outcomes import AttemptFailed, Outage
 from restante_agent.webhook import (
     MAX_BODY_BYTES,
     ChallengeResponse,

@@ -12,12 +12,7 @@ from random import Random
 from typing import Any, TypeAlias, TypeVar
 
 from restante_agent import _json
-from restante_agent.errors import (
-    RestanteError,
-    UnexpectedResponse,
-    Unreachable,
-    get_retry_after,
-)
+from restante_agent.errors import RestanteError, UnexpectedResponse, Unreachable, get_retry_after
 
 T = TypeVar("T")
 

@@ -22,11 +22,7 @@ from restante_agent.cli.options import (
     publish_project_option,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import (
-    PRESENCE_LABELS,
-    print_json,
-    to_json_text,
-)
+from restante_agent.cli.output import PRESENCE_LABELS, print_json, to_json_text
 from restante_agent.client import Client
 from restante_agent.errors import AskFailed, AskTimedOut
 from restante_agent.resources.ask import DEFAULT_TIMEOUT_SECONDS

@@ -6,11 +6,7 @@ from typing import Any, TextIO
 
 import click
 
-from restante_agent.cli.options import (
-    Connection,
-    option_with_default,
-    pass_connection,
-)
+from restante_agent.cli.options import Connection, option_with_default, pass_connection
 from restante_agent.cli.usage import SuggestingGroup
 
 project_option = click.option(

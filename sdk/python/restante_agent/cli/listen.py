@@ -27,9 +27,7 @@ from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.environment import remove_secrets
 from restante_agent.listener.event_filter import EventFilter, SkipCounter
-from restante_agent.listener.processes import (
-    parse_command,
-)
+from restante_agent.listener.processes import parse_command
 from restante_agent.listener.results.options import ResultOptions
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types.outcomes import Ack, Action

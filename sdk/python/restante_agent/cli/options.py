@@ -22,9 +22,7 @@ from restante_agent._internal.logs import print_text
 from restante_agent._json import parse_result
 from restante_agent.cli.output import exit_with_error, print_fields, print_json, print_table
 from restante_agent.client import Client
-from restante_agent.errors import (
-    RestanteError,
-)
+from restante_agent.errors import RestanteError
 from restante_agent.types.decoding import ApiObject
 
 Decorator = Callable[[Callable[..., None]], Callable[..., None]]

@@ -6,12 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from restante_agent._internal.handler_context import get_handler_context
-from restante_agent.resources.base import (
-    Call,
-    build_parser,
-    with_project,
-    with_publish_scope,
-)
+from restante_agent.resources.base import Call, build_parser, with_project, with_publish_scope
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.requests import (
     build_body,

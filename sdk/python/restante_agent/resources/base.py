@@ -17,11 +17,7 @@ from restante_agent.errors import (
     parse_error,
 )
 from restante_agent.protocol.session import ApiSession
-from restante_agent.resources.requests import (
-    build_get,
-    build_query,
-    get_publish_scope,
-)
+from restante_agent.resources.requests import build_get, build_query, get_publish_scope
 from restante_agent.types import DirectoryEntry, Publication
 from restante_agent.types.decoding import decode
 

@@ -19,11 +19,7 @@ from restante_agent.errors import (
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources.base import Call, build_parser, is_replayed
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.publishing import (
-    fill_in_cause,
-    get_turn_scope,
-    with_default_project,
-)
+from restante_agent.resources.publishing import fill_in_cause, get_turn_scope, with_default_project
 from restante_agent.resources.requests import (
     build_body,
     build_create,
@@ -58,10 +54,7 @@ from restante_agent.types.outcomes import (
     Reject,
     Release,
 )
-from restante_agent.types.publication_forms import (
-    PublicationLike,
-    to_publications,
-)
+from restante_agent.types.publication_forms import PublicationLike, to_publications
 
 ASK_SCOPE = "granted"
 _RESULTS = {

@@ -8,12 +8,7 @@ from typing import Any
 
 from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
-from restante_agent.resources.base import (
-    Call,
-    build_parser,
-    list_all,
-    with_publish_scope,
-)
+from restante_agent.resources.base import Call, build_parser, list_all, with_publish_scope
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.resources.publishing import with_default_project
 from restante_agent.resources.requests import (

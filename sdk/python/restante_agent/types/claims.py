@@ -13,9 +13,7 @@ from restante_agent.errors import ApiError
 from restante_agent.types.decoding import ApiObject
 from restante_agent.types.inbox import AnsweredBy, Event
 from restante_agent.types.memory import MemoryEntry
-from restante_agent.types.outcomes import (
-    Ending,
-)
+from restante_agent.types.outcomes import Ending
 from restante_agent.types.publishing import PublishedEvent
 
 _MAX_RUN_NUMBER = 10**12

@@ -52,9 +52,7 @@ from restante_agent.types.outcomes import (
     Release,
     Turn,
 )
-from restante_agent.types.publication_forms import (
-    to_publications,
-)
+from restante_agent.types.publication_forms import to_publications
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS

@@ -16,13 +16,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from restante_agent._internal.logs import log
-from restante_agent.types.outcomes import (
-    Ack,
-    Ask,
-    AttemptFailed,
-    Ending,
-    Outage,
-)
+from restante_agent.types.outcomes import Ack, Ask, AttemptFailed, Ending, Outage
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import WorkerDelivery
 

@@ -10,11 +10,7 @@ from restante_agent import _json
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.environment import list_secret_values
-from restante_agent.types.outcomes import (
-    Ack,
-    Action,
-    AttemptFailed,
-)
+from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.actions import make_failure
 from restante_agent.worker.delivery import WorkerDelivery
 

@@ -20,13 +20,7 @@ from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.results.command import ResultCommand
 from restante_agent.listener.results.store import ResultStore
 from restante_agent.types import Answer, RunReport, Settlement
-from restante_agent.types.outcomes import (
-    Ack,
-    Action,
-    Ask,
-    Outage,
-    Reject,
-)
+from restante_agent.types.outcomes import Ack, Action, Ask, Outage, Reject
 from restante_agent.worker.actions import action_for_result, reject_result
 from restante_agent.worker.delivery import WorkerDelivery
 
