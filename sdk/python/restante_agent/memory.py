@@ -124,15 +124,12 @@ async def sync_view(client: AsyncApi, view: MemoryView) -> None:
 async def fetch_state(client: AsyncApi, url: str | None = None) -> State:
     """Return the first page of the state, with the newest memory entries of all pages."""
     first = page = await client.inbox.state(url)
-    entries: dict[tuple[str, str], MemoryEntry] = {}
-    while True:
-        for entry in page.memory:
-            known = entries.get((entry.project, entry.key))
-            if known is None or known.version < entry.version:
-                entries[entry.project, entry.key] = entry
-        if page.next_page_token is None:
-            return replace(first, memory=tuple(entries.values()), next_page_token=None)
+    entries = list(page.memory)
+    while page.next_page_token is not None:
         page = await client.inbox.state(page_token=page.next_page_token)
+        entries += page.memory
+    newest = {(e.project, e.key): e for e in sorted(entries, key=lambda entry: entry.version)}
+    return replace(first, memory=tuple(newest.values()), next_page_token=None)
 
 
 async def fetch_consistent_state(client: AsyncApi, url: str | None = None) -> State:

@@ -15,7 +15,6 @@ from restante_agent.listener.wait_socket import WaitSocket, WatchedCommand
 from restante_agent.types import FailureOutcome
 from restante_agent.types.outcomes import Action, AttemptFailed, Outage, Reject, Release
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
-from restante_agent.worker.actions import make_failure
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import split_trace
 
@@ -62,7 +61,7 @@ class CommandHandler:
             delivery.raise_if_stopped()
             output, trace = split_trace(child.error_text)
             message = f"The command timed out after {self.timeout_seconds:g} s.\n{output}"
-            return make_failure("timeout", message, FailureOutcome.UNKNOWN, trace)
+            return AttemptFailed("timeout", message, outcome=FailureOutcome.UNKNOWN, trace=trace)
         return self._action_for_exit(delivery, child, code)
 
     def _read_result(self, delivery: WorkerDelivery, child: ChildProcess) -> Action:
@@ -83,7 +82,7 @@ class CommandHandler:
             ConfigurationError
         ) as error:  # An update has removed a program that every event needs.
             raise Outage(str(error)) from error
-        return make_failure(name, message or _describe_exit(code), trace=trace)
+        return AttemptFailed(name, message or _describe_exit(code), trace=trace)
 
 
 def _event_variables(delivery: WorkerDelivery, wait_socket: str | None) -> dict[str, str]:

@@ -107,7 +107,11 @@ def select_harness_variables(
 
 def list_secret_values(environ: Mapping[str, str]) -> list[str]:
     """Return the values to hide in a command's output."""
-    return [v for n, v in environ.items() if len(v) >= _MIN_SECRET_LENGTH and is_secret(n, v)]
+    return list(_select_secrets(environ).values())
+
+
+def _select_secrets(environ: Mapping[str, str]) -> dict[str, str]:
+    return {n: v for n, v in environ.items() if len(v) >= _MIN_SECRET_LENGTH and is_secret(n, v)}
 
 
 def find_harness_secrets(harness: str, environ: Mapping[str, str]) -> set[str]:
@@ -126,11 +130,7 @@ def find_references(command: str) -> set[str]:
 
 def refuse_secrets(arguments: Iterable[str], environ: Mapping[str, str]) -> None:
     """Raise ConfigurationError if an argument contains a secret. The error does not quote it."""
-    secrets = {
-        name: value
-        for name, value in environ.items()
-        if len(value) >= _MIN_SECRET_LENGTH and is_secret(name, value)
-    }
+    secrets = _select_secrets(environ)
     for header, value in read_headers(environ).items():
         if len(value) >= _MIN_SECRET_LENGTH:
             secrets[f"{header} in {HEADERS_VARIABLE}"] = value

@@ -21,7 +21,6 @@ from restante_agent.mcp.watchdog import Watchdog
 from restante_agent.resources.requests import generate_key
 from restante_agent.types import FailureOutcome, Renew, Settlement
 from restante_agent.types.outcomes import AttemptFailed, Release
-from restante_agent.worker.actions import make_failure
 from restante_agent.worker.lease_table import (
     MAX_RENEW_SECONDS,
     MAX_RETRY_SECONDS,
@@ -184,7 +183,7 @@ class LeaseKeeper:
                     "The MCP proxy released the event because no tool call used its lease for "
                     f"{self._idle_seconds:g} seconds."
                 )
-                failure = make_failure("harness_silent", message, FailureOutcome.UNKNOWN)
+                failure = AttemptFailed("harness_silent", message, outcome=FailureOutcome.UNKNOWN)
                 lease.release, lease.renew_at = failure, 0.0
 
     async def _settle_due(self) -> None:

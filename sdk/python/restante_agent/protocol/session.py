@@ -227,17 +227,10 @@ class ApiSession:
             started_at = self.monotonic()
             # The server returns a key only for a recently issued token.
             token = yield from self.fetch_token(None, fresh=True)
-            reply = yield Send(
-                method="POST",
-                url=f"{self.base_url}/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}",
-                headers={
-                    "accept": "application/json",
-                    "authorization": f"Bearer {token.value}",
-                    "content-type": "application/json",
-                    "user-agent": USER_AGENT,
-                },
-                content=b"{}",
-                read_seconds=self.read_seconds,
+            path = f"/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}"
+            headers = {"authorization": f"Bearer {token.value}"}
+            reply = yield self._build_send(
+                Request(method="POST", path=path, body={}, headers=headers)
             )
             if isinstance(reply, Response) and reply.is_json_success:
                 return reply

@@ -6,14 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from restante_agent._internal.http import Request
 from restante_agent.resources.base import Call, build_parser
 from restante_agent.resources.endpoints import Mode, Resource, Unsent, endpoint
 from restante_agent.resources.publishing import EVENTS_PATH
 from restante_agent.resources.requests import (
     build_get,
     build_post,
-    build_query,
     get_publish_scope,
     quote_segment,
 )
@@ -78,7 +76,8 @@ class Events(Resource[Mode]):
             CursorGone: The cursor or the epoch is no longer valid.
 
         """
-        query = build_query(
+        request = build_get(
+            self._path("inbox"),
             wait_seconds=wait_seconds,
             after_cursor=after_cursor,
             limit=limit,
@@ -86,9 +85,7 @@ class Events(Resource[Mode]):
             status=status,
             epoch=epoch,
         )
-        request = Request(
-            method="GET", path=self._path("inbox"), query=query, hold_seconds=wait_seconds or 0.0
-        )
+        request = replace(request, hold_seconds=wait_seconds or 0.0)
         return Call(request, build_parser(Page, etag=lambda response: response.headers.get("etag")))
 
     @endpoint

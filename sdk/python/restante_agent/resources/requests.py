@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 from urllib.parse import quote
 
@@ -34,13 +35,8 @@ def build_create(path: str, body: Mapping[str, Any], idempotency_key: str | None
 
 
 def build_outcome_poll(path: str, wait_seconds: int | None, project: str | None) -> Request:
-    return Request(
-        method="GET",
-        path=path,
-        query=build_query(wait_seconds=wait_seconds),
-        scope=get_publish_scope(project),
-        hold_seconds=wait_seconds or 0.0,
-    )
+    request = build_get(path, wait_seconds=wait_seconds)
+    return replace(request, scope=get_publish_scope(project), hold_seconds=wait_seconds or 0.0)
 
 
 def list_names(names: Sequence[str]) -> list[str]:

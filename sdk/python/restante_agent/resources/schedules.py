@@ -109,18 +109,10 @@ class Schedules(Resource[Mode]):
         if publication.project not in (None, project):  # A move needs the scopes of both projects.
             return _patch(schedule_id, None, **timing, event=publication.as_json())
 
-        def build(slug: str | None) -> Call[Schedule]:
-            call = _patch(
-                schedule_id, slug, **timing, event=replace(publication, project=slug).as_json()
-            )
-            return replace(
-                call,
-                needs_publish_scopes=False,
-                in_project=None if slug else build,
-                publications=[publication],
-            )
+        def build(events: Sequence[Publication]) -> Call[Schedule]:
+            return _patch(schedule_id, events[0].project, **timing, event=events[0].as_json())
 
-        return build(project)
+        return with_default_project(build, [replace(publication, project=project)])
 
     @endpoint
     def pause(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:

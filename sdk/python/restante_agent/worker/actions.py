@@ -215,7 +215,7 @@ def action_for_error(
         trace = "".join(traceback.format_exception(error))
     if isinstance(error, AttemptFailed):
         return _normalize_release(error, trace)
-    return make_failure(type(error).__name__, _to_text(error), trace=trace)
+    return _normalize_release(AttemptFailed(type(error).__name__, _to_text(error)), trace)
 
 
 def remove_trace(action: Action) -> Action:
@@ -269,28 +269,11 @@ def action_for_stop(delivery: WorkerDelivery) -> Action | None:
     has_lapsed = delivery.stop_reason in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED)
     if has_lapsed and delivery.has_blocked:
         message = "The handler blocked the event loop for a whole lease. Use asyncio.to_thread."
-        return make_failure("handler_blocked", message, FailureOutcome.UNKNOWN)
+        return AttemptFailed("handler_blocked", message, outcome=FailureOutcome.UNKNOWN)
     if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
         return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
     is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
     return Release() if is_held else None
-
-
-def make_failure(
-    code: str,
-    message: str,
-    outcome: FailureOutcome = FailureOutcome.FAILED,
-    trace: str | None = None,
-    reference: str | None = None,
-) -> AttemptFailed:
-    """Return an AttemptFailed within the server's length limits. A stack trace keeps its exception."""
-    code = _truncate(_to_text(code), MAX_CODE_LENGTH)
-    message = shorten_error(_to_text(message), MAX_MESSAGE_LENGTH)
-    trace = shorten_trace(_to_text(trace)) if trace else None
-    reference = _truncate(_to_text(reference), MAX_REFERENCE_LENGTH) if reference else None
-    return AttemptFailed(
-        code or "error", message, outcome=outcome, trace=trace, reference=reference
-    )
 
 
 def reject_result(event_id: str, code: str, cause: object) -> Reject:
@@ -312,15 +295,22 @@ def _make_reject(reason: str) -> Reject:
 
 
 def _normalize_release(given: Release | AttemptFailed, trace: str | None = None) -> AnyRelease:
+    """Return a copy within the server's length limits. A stack trace keeps its exception."""
     try:
         _json.dumps(given.delay_seconds)  # The server validates the range.
     except (TypeError, ValueError):
         return _fail_invalid_action("delay_seconds must be a number.")
     if isinstance(given, Release):
         return Release(given.delay_seconds)
-    trace = given.trace or trace
-    failure = make_failure(given.code, given.message, given.outcome, trace, given.reference)
-    return replace(failure, delay_seconds=given.delay_seconds)
+    trace, reference = given.trace or trace, given.reference
+    return AttemptFailed(
+        _truncate(_to_text(given.code), MAX_CODE_LENGTH) or "error",
+        shorten_error(_to_text(given.message), MAX_MESSAGE_LENGTH),
+        outcome=given.outcome,
+        trace=shorten_trace(_to_text(trace)) if trace else None,
+        reference=_truncate(_to_text(reference), MAX_REFERENCE_LENGTH) if reference else None,
+        delay_seconds=given.delay_seconds,
+    )
 
 
 def _make_outage(reason: object, seconds: Any) -> Outage:
@@ -333,8 +323,8 @@ def _make_outage(reason: object, seconds: Any) -> Outage:
     return Outage(_truncate(line, MAX_OUTAGE_LENGTH) or "No reason was given.", wait)
 
 
-def _fail_invalid_action(message: str) -> AttemptFailed:
-    return make_failure("handler_result", message)
+def _fail_invalid_action(message: str) -> AnyRelease:
+    return _normalize_release(AttemptFailed("handler_result", message))
 
 
 def _normalize_turn(delivery: WorkerDelivery, turn: Turn) -> Action:
@@ -430,7 +420,7 @@ def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> A
     name = "question" if asks and cause else "turn" if isinstance(action, Turn) else "outcome"
     message = f"The server did not accept the {name}: {cause or error}"
     outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
-    return make_failure(code, message, outcome)
+    return _normalize_release(AttemptFailed(code, message, outcome=outcome))
 
 
 def _truncate(text: str, limit: int) -> str:

@@ -55,7 +55,7 @@ from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.resources.requests import generate_key
 from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
-from restante_agent.types.outcomes import Ack, Action, Outage, Reject
+from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject
 from restante_agent.worker.actions import (
     ack_or_reject,
     action_for_error,
@@ -63,7 +63,6 @@ from restante_agent.worker.actions import (
     action_for_stop,
     find_raised_outcome,
     get_ending,
-    make_failure,
     remove_trace,
     replace_release,
 )
@@ -667,7 +666,9 @@ class Fetcher:
             try:
                 if completed is None:
                     message = f"The consumer {self._consumer} exited while it held the event."
-                    failure = make_failure("consumer_lost", message, FailureOutcome.UNKNOWN)
+                    failure = AttemptFailed(
+                        "consumer_lost", message, outcome=FailureOutcome.UNKNOWN
+                    )
                     await self._client.release(event_id, generation, error=failure)
                 else:
                     sent = await ack_or_reject(self._client, event_id, generation, completed.result)

@@ -11,7 +11,6 @@ from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.environment import list_secret_values
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed
-from restante_agent.worker.actions import make_failure
 from restante_agent.worker.delivery import WorkerDelivery
 
 
@@ -40,7 +39,7 @@ class ResultCommand(CommandHandler):
             # The sender reads the message, and the command's output can contain its token.
             message = "The --on-result command failed. See the trace or the listener's log."
             code, output = f"on_result_{action.code}", action.trace or action.message
-            return make_failure(code, message, action.outcome, output)
+            return AttemptFailed(code, message, outcome=action.outcome, trace=output)
         return Ack(result) if isinstance(action, Ack) else action
 
     def _read_result(self, delivery: WorkerDelivery, child: ChildProcess) -> Action:
