@@ -82,7 +82,7 @@ bench: venv ## Run the benchmarks, in about 15 minutes
 	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: size
-size: venv-runtime ## Count the lines of code, imports and docstrings in each server package
+size: venv-runtime ## Count the lines of code, imports and docstrings in the server and the SDKs
 	@$(BIN)/python scripts/size.py
 
 .PHONY: lock
