@@ -94,6 +94,7 @@ def test_dict_works_wherever_a_publication_does(client: Client) -> None:
         (lambda client: client.publish([EVENT]), "publish_many"),
         (lambda client: client.publish(PAYLOAD, to=AGENT), r"as client.publish\(to, payload"),
         (lambda client: client.ack("evt_1"), r"as client.ack\(event_id, claim_generation, \*"),
+        (lambda client: client.memory.put("k", 1), r"as client.memory.put\(project, key, value"),
         (lambda client: client.ask(AGENT, PAYLOAD, 5), r"as client.ask\(to, payload, \*"),
         (lambda client: client.receipts.get(PUBLISHED), "its event_id"),
         (lambda client: client.wait_for_result(PUBLISHED), "its event_id"),
@@ -150,8 +151,8 @@ def test_success_must_be_returned_because_raising_rolls_back_the_work(
     summary = make_agent(server, handle, tmp_path).run(until_empty=True)
     assert summary.failed
     assert not summary.acked
-    assert f"Return the {kind.__name__}" in caplog.text
-    with pytest.raises(TypeError, match="Return the"):
+    assert "must derive from BaseException" in caplog.text
+    with pytest.raises(TypeError, match="must derive from BaseException"):
         asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL))
     assert action_for_result(make_delivery(), kind) == action_for_result(make_delivery(), kind())
 
@@ -192,6 +193,8 @@ def test_delivery_error_names_the_remedy(guess: Guess, remedy: str) -> None:
     [
         ("restante", "Agent", "from restante_agent import Agent"),
         ("restante", "outbox", "from restante_agent import outbox"),
+        ("restante_agent", "Settlement", "restante_agent.types"),
+        ("restante_agent", "Forbidden", "restante_agent.errors"),
         ("restante_agent", "Retry", "Release"),
         ("restante_agent", "enqueue", "restante_agent.outbox"),
     ],

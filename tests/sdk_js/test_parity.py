@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+from inspect import getmembers
 from pathlib import Path
 
 import pytest
@@ -44,9 +45,9 @@ def test_clients_have_the_same_methods(javascript_api: dict[str, list[str]]) -> 
 def test_sdks_have_the_same_error_classes(javascript_api: dict[str, list[str]]) -> None:
     python = {
         name
-        for name in restante_agent.__all__
-        if isinstance(value := getattr(restante_agent, name), type)
-        and issubclass(value, restante_agent.RestanteError)
+        for name, value in (*getmembers(restante_agent), *getmembers(restante_agent.errors))
+        if isinstance(value, type) and issubclass(value, restante_agent.RestanteError)
     }
     python_only = {"RestanteError", "LoginBusy", "LoginExpired", "LoginDenied"}
+    python_only |= {"ProjectRequired", "PublishScopeMissing"}
     assert python - python_only == set(javascript_api["errors"])

@@ -137,7 +137,7 @@ def handled_events(*pages: Page) -> list[Any]:
 
 
 def count_streams(page: Page) -> int:
-    count: int = page.evaluate("client.inbox.stats().then(({streams}) => streams)")
+    count: int = page.evaluate("client.stats().then(({streams}) => streams)")
     return count
 
 
@@ -161,9 +161,7 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     event_id = publish(second, 1)
     wait_until(lambda: handled_events(first, second) == [[1, 1, True]], "the event is handled once")
     wait_until(
-        lambda: (
-            second.evaluate("id => client.receipts.get(id)", event_id)["result"] == {"heard": 1}
-        ),
+        lambda: second.evaluate("id => client.receipt(id)", event_id)["result"] == {"heard": 1},
         "the receipt has the result",
     )
     algorithm, exported, result = second.evaluate(INSPECT_STATE, event_id)

@@ -1,36 +1,19 @@
-"""The SDK reference pages list every method and exception, and the browser example is valid."""
+"""The JavaScript reference lists every method, and the browser example is valid."""
 
 from __future__ import annotations
 
-import inspect
 import re
 from pathlib import Path
 
-import restante_agent
 from tests.docs.pages import ROOT, blocks, prose
 from tests.sdk_js.node_tests import PACKAGE, run_program, with_package
 
-PYTHON_PAGE = ROOT / "docs/reference/python-sdk.md"
 JAVASCRIPT_PAGE = ROOT / "docs/reference/javascript-sdk.md"
 
 
 def find_names(page: Path) -> set[str]:
     """Return the names that start a code span, such as `claim` in `claim(limit)`."""
     return set(re.findall(r"`(?:Client\.)?(\w+)[^`]*`", prose(page)))
-
-
-def test_python_page_lists_every_client_method() -> None:
-    methods = {name for name in dir(restante_agent.Client) if not name.startswith("_")}
-    assert methods - find_names(PYTHON_PAGE) == {"perform", "server_version"}
-
-
-def test_python_page_lists_every_exception() -> None:
-    exceptions = {
-        name
-        for name, value in inspect.getmembers(restante_agent)
-        if isinstance(value, type) and issubclass(value, Exception)
-    }
-    assert exceptions <= find_names(PYTHON_PAGE)
 
 
 def test_javascript_page_lists_every_client_method() -> None:

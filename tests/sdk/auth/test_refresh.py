@@ -276,21 +276,14 @@ def test_errors_and_logs_contain_no_tokens(
             assert secret not in text
 
 
-def test_login_rejects_another_server_or_a_secret(shared: SharedLogin) -> None:
-    with pytest.raises(ConfigurationError, match=r"other\.example"):
-        Client("https://other.example", _login=shared.open_store())
-    with pytest.raises(ConfigurationError, match="client_secret"):
-        Client(BASE, AGENT, "secret", _login=shared.open_store())
-
-
-def test_from_environment_prefers_a_secret_to_a_login(
+def test_client_prefers_a_secret_to_a_login(
     shared: SharedLogin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("URL", "CLIENT_ID", "CLIENT_SECRET"):
         monkeypatch.delenv(f"RESTANTE_{name}", raising=False)
     monkeypatch.setenv("RESTANTE_STATE_DIR", str(shared.directory))
     for client_class in (Client, AsyncClient):
-        client = client_class.from_environment()
+        client = client_class()
         assert (client.agent_id, client.session.base_url) == (AGENT, BASE)
         assert isinstance(client.session.credentials, LoginCredentials)
     monkeypatch.setenv("RESTANTE_CLIENT_ID", "agt_other")

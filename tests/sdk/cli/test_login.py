@@ -13,13 +13,14 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import httpx2
 import pytest
 import trustme
 
 from restante_agent.auth.store import SavedLogin, StoredTokens
-from restante_agent.client import Client, read_environment
+from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.listener.questions import ApprovalInbox
 from testkit.ports import free_port
@@ -239,7 +240,7 @@ def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> N
     )
     assert machine.wait_for_exit(login) == 0
     assert machine.json("publish", '{"type": "n"}', "--to", "wanted")["events"]
-    with Client(**read_environment(machine.environment)) as client:
+    with patch.dict(os.environ, machine.environment, clear=True), Client() as client:
         inbox = ApprovalInbox(client, None, 60).find()
         assert ApprovalInbox(client, inbox.agent_id, 60).find().projects == inbox.projects
 

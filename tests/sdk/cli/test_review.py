@@ -50,10 +50,10 @@ class ReadingHandler:
 
 def build_client() -> Mock:
     """Return a client whose `events` are on the second page of its inbox."""
-    client = Mock(events=[])
-    pages = {None: Mock(events=[], next_cursor=1), 1: Mock(events=client.events, has_more=False)}
-    client.read.side_effect = lambda cursor, **_: pages[cursor]
-    client.event.side_effect = lambda event_id: client.events[int(event_id)]
+    client = Mock(history=[])
+    pages = {None: Mock(history=[], next_cursor=1), 1: Mock(history=client.history, has_more=False)}
+    client.events.list.side_effect = lambda cursor, **_: pages[cursor]
+    client.events.get.side_effect = lambda event_id: client.history[int(event_id)]
     return client
 
 
@@ -99,7 +99,9 @@ def review(
         case Ack(result=files):
             assert not list(folder.iterdir())
             ending = {"status": "completed", "result": files, "progress": delivery.progress}
-            client.events.append(Mock(event_id=str(len(client.events)), ordering_key="a", **ending))
+            client.history.append(
+                Mock(event_id=str(len(client.history)), ordering_key="a", **ending)
+            )
             return "skip" if delivery.skipped else files
     return None
 
@@ -211,9 +213,9 @@ def test_only_the_same_diff_of_a_completed_event_is_skipped(tmp_path: Path) -> N
     for text in ("if a:\n  b\n  c\n", "if a:\n  b\nc\n", "\0a", "\0b"):
         add_files(tmp_path, {"a.py": text})
         assert [review(tmp_path, {}, client=client) == "skip" for _ in range(2)] == [False, True]
-    client.events[-2].status = "cancelled"
+    client.history[-2].status = "cancelled"
     assert review(tmp_path, {}, client=client) != "skip"
-    client.events[-1].result = None
+    client.history[-1].result = None
     assert review(tmp_path, {}, client=client) != "skip"
     assert review(tmp_path, {"payload.pull_request.number": 99}, client=client) != "skip"
 
@@ -239,7 +241,9 @@ def test_rebase_that_moves_the_changed_lines_is_skipped(tmp_path: Path) -> None:
 def test_agent_that_cannot_read_reviews_with_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    client = Mock(events=[], read=Mock(side_effect=RestanteError("The scope is missing.")))
+    client = Mock(
+        history=[], events=Mock(list=Mock(side_effect=RestanteError("The scope is missing.")))
+    )
     assert "prices.py" in review(tmp_path, {}, client=client)
     assert "may be reviewed twice: The scope is missing." in caplog.text
 

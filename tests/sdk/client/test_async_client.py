@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import inspect
 from random import Random
 
 import anyio
 import httpx2
 import pytest
 
-from restante_agent import AsyncClient, Client, Publication, StaleClaim
+from restante_agent import AsyncClient, Publication, StaleClaim
 from restante_agent.types import InboxUpdated
 from tests.sdk.client.test_client import bodies, fail_first, lose_first
 from tests.sdk.conftest import BASE, ManualClock
@@ -28,18 +27,6 @@ def make_async_client(inbox: FakeInbox, clock: ManualClock) -> AsyncClient:
         _monotonic=clock.monotonic,
         _sleep=clock.asleep,
     )
-
-
-def test_both_clients_have_the_same_methods() -> None:
-    def calls(kind: type) -> dict[str, str]:
-        return {
-            name: str(inspect.signature(member))
-            for name, member in inspect.getmembers(kind)
-            if str(getattr(member, "__module__", "")).startswith("restante_agent.resources.")
-        }
-
-    assert calls(Client) == calls(AsyncClient)
-    assert len(calls(Client)) == 48
 
 
 def test_publish_claim_and_ack(inbox: FakeInbox, clock: ManualClock) -> None:

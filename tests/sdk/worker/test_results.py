@@ -312,10 +312,11 @@ def test_webhook_handler_result_is_stored_or_rejected(
         (sdk.Reject("no"), ("quarantined", None)),
         (sdk.AskFailed("unroutable", "loop", event_id=None), ("quarantined", None)),
         (sdk.Release(delay_seconds=60), ("pending", None)),
+        (sdk.AttemptFailed("down"), ("pending", None)),
         (sdk.Turn(ack="done", memory={"key": 1}), ("completed", "done")),
         (sdk.Turn(ack="done", memory={"key": {1}}), ("pending", None)),
     ],
-    ids=["result", "too-large", "reject", "loop", "release", "turn", "invalid-turn"],
+    ids=["result", "too-large", "reject", "loop", "release", "failure", "turn", "invalid-turn"],
 )
 def test_webhook_handler_settles_through_the_client(
     real_server: Server, adapter: str, returned: Any, expected: Any
@@ -429,7 +430,7 @@ def test_title_reaches_the_prompt_and_tail_despite_a_bad_run(
     real_server: Server, tmp_path: Path
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
-        delivery.run = sdk.RunReport(step="\ud800" * 300, cost_usd=float("nan"), turns=2)
+        delivery.run = sdk.types.RunReport(step="\ud800" * 300, cost_usd=float("nan"), turns=2)
         assert delivery.confirm_lease()
         assert delivery.unsent_run is None
         assert '"title":"Ask \\u0040ada"' in sdk.render_untrusted(delivery.event)
@@ -449,7 +450,7 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
 ) -> None:
     fetch, calls = Fetcher.fetch, count(1)
 
-    async def fetch_across_a_sleep(fetcher: Fetcher, *limits: int) -> sdk.Claim | None:
+    async def fetch_across_a_sleep(fetcher: Fetcher, *limits: int) -> sdk.types.Claim | None:
         if next(calls) == 2:
             wait_until(lambda: client.inbox.stats().claimable, "the lease to run out")
         claim = await fetch(fetcher, *limits)
@@ -460,11 +461,11 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
         def sleep_through(*_: object) -> None:
             wait_until(lambda: delivery.claim_id != first, "the worker's next claim")
 
-        delivery.run, first = sdk.RunReport(cost_usd=1), delivery.claim_id
+        delivery.run, first = sdk.types.RunReport(cost_usd=1), delivery.claim_id
         assert delivery.confirm_lease()
         with patch.object(LeaseRenewer, "renew_due", side_effect=sleep_through):
             sleep_through()
-        delivery.run = sdk.RunReport(cost_usd=3)
+        delivery.run = sdk.types.RunReport(cost_usd=3)
 
     with real_server.agent().client() as client:
         client.publish(
@@ -477,7 +478,7 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
             )
         )
         (event,) = client.claim().events
-        client.release(event.event_id, 1, run=sdk.RunReport(cost_usd=10))
+        client.release(event.event_id, 1, run=sdk.types.RunReport(cost_usd=10))
         agent = sdk.Agent(client, handle, state_dir=tmp_path, concurrency=2, lease_seconds=3)
         with patch.object(Fetcher, "fetch", fetch_across_a_sleep):
             agent.run(until_empty=True)
