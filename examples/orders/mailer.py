@@ -53,7 +53,7 @@ def make_handler(session_factory: Any) -> Any:
     """Return a handler for `restante_agent.Agent`. Its result appears in the event's receipt."""
 
     def handle(delivery: Delivery) -> dict[str, Any]:
-        work = delivery.event.payload
+        work = delivery.payload
         with session_factory() as session:
             try:
                 new = accept(session, work)

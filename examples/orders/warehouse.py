@@ -77,7 +77,7 @@ def make_handler(session_factory: Any) -> Any:
     """Return a handler for `restante_agent.Agent`, which passes each event's fence along."""
 
     def handle(delivery: Delivery) -> dict[str, Any]:
-        work = delivery.event.payload
+        work = delivery.payload
         key = f"order-{work['order']}"
         # The fences of different ordering keys cannot be compared.
         if delivery.fence is None or delivery.event.ordering_key != key:
