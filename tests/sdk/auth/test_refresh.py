@@ -290,7 +290,7 @@ def test_client_prefers_a_secret_to_a_login(
     with pytest.raises(ConfigurationError, match="No credentials were found for agt_other"):
         Client()
     monkeypatch.setenv("RESTANTE_CLIENT_SECRET", "s")
-    with pytest.raises(ConfigurationError, match="has no RESTANTE_URL"):
+    with pytest.raises(ConfigurationError, match="set RESTANTE_URL"):
         Client()
     monkeypatch.setenv("RESTANTE_URL", BASE)
     assert isinstance(Client().session.credentials, ClientCredentials)

@@ -26,13 +26,14 @@ def test_traces_fit_and_are_sent_unless_turned_off(
     def read_invoice(delivery: sdk.Delivery) -> None:
         raise ValueError(MESSAGES[delivery.event.payload["n"]])
 
-    def record(*arguments: Any) -> dict[str, Any]:
-        sent.append(fields := encode(*arguments))
-        return fields
+    def record(*arguments: Any) -> object:
+        operation, fields = encode(*arguments)
+        sent.append(fields)
+        return operation, fields
 
     sent: list[dict[str, Any]] = []
-    encode = leases._encode_action
-    monkeypatch.setattr(leases, "_encode_action", record)
+    encode = leases._encode_settlement
+    monkeypatch.setattr(leases, "_encode_settlement", record)
     account = real_server.agent()
     once: dict[str, Any] = {
         "recipients": [account.client_id],

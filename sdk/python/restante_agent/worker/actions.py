@@ -39,6 +39,7 @@ from restante_agent.types import (
     MemoryWrite,
     Settlement,
     StopReason,
+    TurnResult,
 )
 from restante_agent.types.outcomes import (
     Ack,
@@ -119,20 +120,23 @@ async def send_action(client: AsyncApi, delivery: WorkerDelivery, action: Action
     """Send the request for `action`."""
     event, generation, run = delivery.event, delivery.generation, delivery.run
     settlement = Settlement(event.event_id, generation, ending := get_ending(action), run)
+    response: object
     if isinstance(action, Turn):
-        turn = await client.leases.turn(
+        response = await client.leases.turn(
             [settlement],
             memory=[write for write in action.memory if isinstance(write, MemoryWrite)],
             publish=action.publish,
             projects=[event.project],
             idempotency_key=f"turn-{event.event_id}-{generation}",  # One turn for each claim.
         )
-        parts = [*turn.release, *turn.reject]
     else:
-        parts = [await client.perform(build_settle_call(client.session, settlement))]
-    if any(part.status == "quarantined" for part in parts):
+        response = await client.perform(build_settle_call(client.session, settlement))
+    parts = (
+        [*response.release, *response.reject] if isinstance(response, TurnResult) else [response]
+    )
+    if any(getattr(part, "status", None) == "quarantined" for part in parts):
         log_quarantine(event)
-    if isinstance(ending, Ask) and (question_id := parts[0].question_id):
+    if isinstance(ending, Ask) and (question_id := getattr(parts[0], "question_id", None)):
         awaited = (
             "confirmation" if str(ending.question.type).endswith(".confirmation") else "an answer"
         )
