@@ -348,7 +348,10 @@ class TurnConflict(Conflict):
 
 
 class CursorGone(ApiError):
-    """410: The cursor or epoch is no longer valid. Fetch `state_url` and use the cursor in it."""
+    """410: The cursor or epoch is no longer valid.
+
+    Call ``client.inbox.state(error.state_url)``, and use its cursor. `Agent` and `Reader` do this.
+    """
 
     @property
     def reason(self) -> str:
@@ -392,7 +395,7 @@ class RevisionGone(ApiError):
 
 
 class VersionConflict(ApiError):
-    """412: The memory key is not at the version given as `if_version`."""
+    """412: The memory key is not at the version given as `if_version`. Read it again, and retry."""
 
     @property
     def current_version(self) -> int | None:
@@ -406,7 +409,7 @@ class PayloadTooLarge(ApiError):
 
 
 class RateLimited(ApiError):
-    """429: Too many requests. Wait for `retry_after_seconds`."""
+    """429: There were too many requests, even after the retries. Wait for `retry_after_seconds`."""
 
     retryable = True
 

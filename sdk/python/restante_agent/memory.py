@@ -98,7 +98,7 @@ def catch_up(client: Client, view: MemoryView) -> None:
 
 
 async def catch_up_async(client: AsyncClient, view: MemoryView) -> None:
-    """Update `view` like `catch_up`, with an async client."""
+    """Update `view` like `catch_up`, with an async client. It raises the same errors."""
     await sync_view(client, view)
 
 

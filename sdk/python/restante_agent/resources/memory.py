@@ -33,10 +33,12 @@ class Memory(Resource[Mode]):
     ) -> Call[MemoryEntry]:
         """Set a memory key and return the new entry.
 
+        >>> client.memory.put("demo", "count", 1).version
+
         Args:
             project: The project that the key belongs to.
             key: The key.
-            value: Any JSON value. None stores null and does not delete the key.
+            value: Any JSON value of up to 256 KiB. None stores null and does not delete the key.
             if_version: Write only if the key is at this version. 0 means that it must not exist.
             agent_id: The name or ID of another agent to write to, with the ``peer_memory`` grant.
             notify: Send the agent an event, even for a write to its own memory.
