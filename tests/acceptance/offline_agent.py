@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from restante_agent._internal.http import RetryPolicy
 from restante_agent.client import Client
-from restante_agent.messages import RetryPolicy
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 from testkit.processes import Process
 from testkit.serving import ROOT, environment
 from testkit.waiting import WaitTimeout, wait_until
@@ -45,7 +45,7 @@ class OfflineAgent:
     def __post_init__(self) -> None:
         (self.folder / idempotent_handler.EFFECTS).mkdir(parents=True)
         who = self.member.client_id, self.member.client_secret
-        self.client = Client(self.url, *who, retry=RETRY)
+        self.client = Client(self.url, *who, max_retries=RETRY)
 
     @property
     def log(self) -> Path:

@@ -26,7 +26,7 @@ from restante.models.members import LinkPurpose
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Publication
-from restante_agent.api_types.publishing import Receipt
+from restante_agent.types import Receipt
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.serving import RestanteCommand, UnforkedServer
@@ -126,7 +126,7 @@ class Simulation(Server):
 
     def wait_for_status(self, event_id: str, status: str) -> Receipt:
         def find() -> Receipt | None:
-            receipt = self.sender.receipt(event_id)
+            receipt = self.sender.receipts.get(event_id)
             return receipt if receipt.status == status else None
 
         return wait_for(find, f"{event_id} to be {status}")

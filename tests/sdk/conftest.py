@@ -8,11 +8,11 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import httpx2
 import pytest
 
 from restante_agent import Client
-from restante_agent.messages import NO_RETRY
-from restante_agent.worker import backoff, leases, prefetch, settler
+from restante_agent.worker import backoff, lease_table, prefetch, settlement_queue
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
@@ -57,10 +57,10 @@ def client(inbox: FakeInbox, clock: ManualClock) -> Client:
 
 def make_client(inbox: FakeInbox, clock: ManualClock, **options: Any) -> Client:
     settings = {
-        "transport": transport_for(inbox),
-        "random": Random(7),
-        "monotonic": clock.monotonic,
-        "sleep": clock.sleep,
+        "http_client": httpx2.Client(transport=transport_for(inbox)),
+        "_random": Random(7),
+        "_monotonic": clock.monotonic,
+        "_sleep": clock.sleep,
         **options,
     }
     return Client(BASE, AGENT, SECRET, **settings)
@@ -88,15 +88,15 @@ def polls_are_rare(live_inbox: FakeInbox, monkeypatch: pytest.MonkeyPatch) -> No
 @pytest.fixture
 def renewals_start_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renew after 1% of a lease, so that a test can use a long lease without waiting."""
-    monkeypatch.setattr(leases, "RENEW_MIN_FRACTION", 0.01)
-    monkeypatch.setattr(leases, "RENEW_MAX_FRACTION", 0.01)
+    monkeypatch.setattr(lease_table, "RENEW_MIN_FRACTION", 0.01)
+    monkeypatch.setattr(lease_table, "RENEW_MAX_FRACTION", 0.01)
 
 
 @pytest.fixture
 def handlers_count_as_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let events wait for ten minutes, so that the machine's load does not change the batches."""
     monkeypatch.setattr(prefetch, "HOLD_SECONDS", 600.0)
-    monkeypatch.setattr(settler, "FLUSH_SECONDS", 600.0)
+    monkeypatch.setattr(settlement_queue, "FLUSH_SECONDS", 600.0)
 
 
 AccessDenial = Callable[[str, str, Any], Reply | None]
@@ -141,7 +141,7 @@ def make_fetcher(
     inbox: FakeInbox, clock: ManualClock, tmp_path: Path
 ) -> Iterator[Callable[..., ManualFetcher]]:
     created: list[ManualFetcher] = []
-    client = make_client(inbox, clock, retry=NO_RETRY)
+    client = make_client(inbox, clock, max_retries=0)
 
     def create(**options: Any) -> ManualFetcher:
         created.append(ManualFetcher(client, clock, tmp_path, **options))

@@ -19,20 +19,17 @@ from restante_agent import (
     AttemptFailed,
     Client,
     ConfigurationError,
-    Failure,
     Outage,
     Publication,
-    PublishedEvent,
-    PublishResult,
     Reject,
     Release,
-    Settlement,
     Turn,
     webhook,
 )
-from restante_agent.protocol.calls import Calls
+from restante_agent.resources import Calls
+from restante_agent.types import PublishedEvent, PublishResult, Settlement
 from restante_agent.webhook_adapters import AsgiReceiver
-from restante_agent.worker.settle import (
+from restante_agent.worker.actions import (
     action_for_error,
     action_for_result,
     find_raised_outcome,
@@ -78,10 +75,9 @@ def test_dict_works_wherever_a_publication_does(client: Client) -> None:
     event = EVENT | {"expires_at": "2031-05-01T00:00:00.000000Z", "backoff": {"base_seconds": 2}}
     calls = Calls(client.session)
     assert calls.publish_many([event]).request.body == {"events": [event]}
-    assert calls.publish_to(AGENT, MESSAGE).request.body == MESSAGE
-    assert calls.turn(publish=[event]).request.body == {"publish": [event]}
-    assert calls.update_schedule("sch_1", event=event).request.body == {"event": event}
-    assert (calls.create_schedule("a", "@daily", event).request.body or {})["event"] == event
+    assert calls.leases.turn(publish=[event]).request.body == {"publish": [event]}
+    assert calls.schedules.update("sch_1", event=event).request.body == {"event": event}
+    assert (calls.schedules.create("a", "@daily", event).request.body or {})["event"] == event
     assert action_for_result(make_delivery(), Turn(publish=[EVENT])) == Turn(
         ack=Ack(), publish=(Publication(**EVENT, causation_id="evt_1"),)
     )
@@ -98,10 +94,11 @@ def test_dict_works_wherever_a_publication_does(client: Client) -> None:
         (lambda client: client.publish([EVENT]), "publish_many"),
         (lambda client: client.publish(PAYLOAD, to=AGENT), r"as client.publish\(to, payload"),
         (lambda client: client.ack("evt_1"), r"as client.ack\(event_id, claim_generation, \*"),
+        (lambda client: client.memory.put("k", 1), r"as client.memory.put\(project, key, value"),
         (lambda client: client.ask(AGENT, PAYLOAD, 5), r"as client.ask\(to, payload, \*"),
-        (lambda client: client.receipt(PUBLISHED), "its event_id"),
+        (lambda client: client.receipts.get(PUBLISHED), "its event_id"),
         (lambda client: client.wait_for_result(PUBLISHED), "its event_id"),
-        (lambda client: client.settle([Settlement("evt_1", 1, ACK_CLASS)]), r"Ack\(\)"),
+        (lambda client: client.leases.settle([Settlement("evt_1", 1, ACK_CLASS)]), r"Ack\(\)"),
         (lambda _: PublishResult(events=(PUBLISHED, PUBLISHED)).event_id, r"events\[0\].event_id"),
     ],
 )
@@ -113,7 +110,7 @@ def test_client_error_names_the_remedy(client: Client, guess: Guess, remedy: str
         asyncio.run(guess(AsyncClient(client.session.base_url, AGENT, SECRET)))
 
 
-@pytest.mark.parametrize("kind", [Release, Reject, Failure, Outage, AttemptFailed])
+@pytest.mark.parametrize("kind", [Release, Reject, Outage, AttemptFailed])
 def test_outcome_can_be_returned_or_raised_with_or_without_parentheses(kind: Any) -> None:
     delivery = make_delivery()
     outcome = find_raised_outcome(kind())
@@ -154,8 +151,8 @@ def test_success_must_be_returned_because_raising_rolls_back_the_work(
     summary = make_agent(server, handle, tmp_path).run(until_empty=True)
     assert summary.failed
     assert not summary.acked
-    assert f"Return the {kind.__name__}" in caplog.text
-    with pytest.raises(TypeError, match="Return the"):
+    assert "must derive from BaseException" in caplog.text
+    with pytest.raises(TypeError, match="must derive from BaseException"):
         asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL))
     assert action_for_result(make_delivery(), kind) == action_for_result(make_delivery(), kind())
 
@@ -196,6 +193,8 @@ def test_delivery_error_names_the_remedy(guess: Guess, remedy: str) -> None:
     [
         ("restante", "Agent", "from restante_agent import Agent"),
         ("restante", "outbox", "from restante_agent import outbox"),
+        ("restante_agent", "Settlement", "restante_agent.types"),
+        ("restante_agent", "Forbidden", "restante_agent.errors"),
         ("restante_agent", "Retry", "Release"),
         ("restante_agent", "enqueue", "restante_agent.outbox"),
     ],

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from restante_agent import Overloaded, Reader, Unreachable
+from restante_agent import Reader, Unreachable
+from restante_agent.errors import Overloaded
 from tests.sdk.conftest import ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem
@@ -16,7 +17,7 @@ from tests.sdk.fake_server import ConnectionBroken
 
 def make_reader(inbox: FakeInbox, clock: ManualClock, path: Path, **options: Any) -> Reader:
     client = make_client(inbox, clock)
-    return Reader(client, state_dir=path, limit=3, sleep=clock.sleep, **options)
+    return Reader(client, state_dir=path, limit=3, _sleep=clock.sleep, **options)
 
 
 def numbers(reader: Reader) -> list[int]:

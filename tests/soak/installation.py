@@ -26,7 +26,7 @@ from restante.models.members import LinkPurpose, Role
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from restante_agent import NO_RETRY, Client, Publication
+from restante_agent import Client, Publication
 from testkit.processes import Process
 from testkit.serving import RESTANTE, ROOT
 from testkit.waiting import wait_until
@@ -176,15 +176,15 @@ class Installation:
         }
         sender = self.agents["sender"]
         self.sdk = stack.enter_context(
-            Client(self.url, sender.id, sender.secret, retry=NO_RETRY, read_seconds=60, sign=False)
+            Client(self.url, sender.id, sender.secret, max_retries=0, timeout=60, sign=False)
         )
         self.console = self.sign_in()
         stack.callback(self.console.client.close)
         self._configure()
         self.register_callback(self.agents["webhook"], "deliver")
-        self.sdk.create_room("everyone", WORKERS, project="main")
+        self.sdk.rooms.create("everyone", WORKERS, project="main")
         tick = Publication(recipients=WORKERS, project="main", type="tick", payload={})
-        self.schedule_id = self.sdk.create_schedule("tick", "* * * * *", tick).schedule_id
+        self.schedule_id = self.sdk.schedules.create("tick", "* * * * *", tick).schedule_id
         source = {"name": "github", "project": "main", "scheme": "github", "secret": SECRET}
         self.source = self.admin.call("POST", "/admin/sources", recipients=WORKERS, **source)
         self._start_programs()

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from restante_agent import jsontext
+from restante_agent import _json
 
 PROXY_LIMIT = "proxy-limit"
 """The slug of a `PayloadTooLarge` that a proxy caused."""
@@ -116,7 +116,7 @@ class AskFailed(RestanteError):
     def __init__(
         self, status: str, reason: str, *, event_id: str | None, assignment_id: str | None = None
     ) -> None:
-        detail = f" Reason: {jsontext.escape_controls(reason)}" if reason else ""
+        detail = f" Reason: {_json.escape_controls(reason)}" if reason else ""
         super().__init__(f"{assignment_id or event_id} is {status} and has no result.{detail}")
         self.status, self.reason = status, reason
         self.event_id, self.assignment_id = event_id, assignment_id
@@ -300,7 +300,7 @@ class StaleClaim(Conflict):
 
 
 class ScheduleExists(Conflict):
-    """This client already has a schedule with this name (409). Use `update_schedule`."""
+    """This client already has a schedule with this name (409). Use `schedules.update`."""
 
 
 class EventFinal(Conflict):
@@ -348,7 +348,10 @@ class TurnConflict(Conflict):
 
 
 class CursorGone(ApiError):
-    """410: The cursor or epoch is no longer valid. Fetch `state_url` and use the cursor in it."""
+    """410: The cursor or epoch is no longer valid.
+
+    Call ``client.inbox.state(error.state_url)``, and use its cursor. `Agent` and `Reader` do this.
+    """
 
     @property
     def reason(self) -> str:
@@ -378,7 +381,7 @@ class CursorGone(ApiError):
 
     @property
     def state_url(self) -> str | None:
-        """The URL to pass to `Client.state`."""
+        """The URL to pass to `Client.inbox.state`."""
         return self._get("state_url", str) or None
 
 
@@ -387,12 +390,12 @@ class RevisionGone(ApiError):
 
     @property
     def state_url(self) -> str | None:
-        """The URL to pass to `Client.state`."""
+        """The URL to pass to `Client.inbox.state`."""
         return self._get("state_url", str) or None
 
 
 class VersionConflict(ApiError):
-    """412: The memory key is not at the version given as `if_version`."""
+    """412: The memory key is not at the version given as `if_version`. Read it again, and retry."""
 
     @property
     def current_version(self) -> int | None:
@@ -406,7 +409,7 @@ class PayloadTooLarge(ApiError):
 
 
 class RateLimited(ApiError):
-    """429: Too many requests. Wait for `retry_after_seconds`."""
+    """429: There were too many requests, even after the retries. Wait for `retry_after_seconds`."""
 
     retryable = True
 
@@ -485,7 +488,7 @@ def parse_error(status: int, headers: Mapping[str, str], content: bytes) -> Rest
     """
     content_type = headers.get("content-type", "no content type")
     try:
-        document = jsontext.loads(content) if "json" in content_type else None
+        document = _json.loads(content) if "json" in content_type else None
     except ValueError:
         document = None
     is_problem = isinstance(document, dict) and _PROBLEM_TYPE.fullmatch(str(document.get("type")))
@@ -557,3 +560,7 @@ def get_retry_after(error: RestanteError | None) -> float | None:
     Zero counts as none, so that a proxy cannot turn the client's own backoff off.
     """
     return (error.retry_after_seconds or None) if isinstance(error, ApiError) else None
+
+
+class Stopped(RestanteError):
+    """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""

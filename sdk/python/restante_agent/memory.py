@@ -6,11 +6,10 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from restante_agent.api_types.inbox import State
-from restante_agent.api_types.memory import MemoryChanges, MemoryEntry
+from restante_agent._internal.process_state import ProcessLock
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import NotFound, RevisionGone
-from restante_agent.process_state import ProcessLock
+from restante_agent.types import MemoryChanges, MemoryEntry, State
 
 PAGE_SIZE = 1_000
 MAX_SYNC_ATTEMPTS = 3
@@ -21,7 +20,7 @@ class MemoryView:
 
     `catch_up` updates it from the server. To see your own write at once, pass it to `take`:
 
-    >>> view.take([client.memory_put("main", "k", 1)])
+    >>> view.take([client.memory.put("main", "k", 1)])
     """
 
     def __init__(self) -> None:
@@ -99,7 +98,7 @@ def catch_up(client: Client, view: MemoryView) -> None:
 
 
 async def catch_up_async(client: AsyncClient, view: MemoryView) -> None:
-    """Update `view` like `catch_up`, with an async client."""
+    """Update `view` like `catch_up`, with an async client. It raises the same errors."""
     await sync_view(client, view)
 
 
@@ -110,7 +109,7 @@ async def sync_view(client: AsyncApi, view: MemoryView) -> None:
     attempts = 0
     while True:
         try:
-            changes = await client.memory_list(view.revision, limit=PAGE_SIZE)
+            changes = await client.memory.list(view.revision, limit=PAGE_SIZE)
         except RevisionGone:
             attempts += 1
             if attempts == MAX_SYNC_ATTEMPTS:
@@ -124,16 +123,13 @@ async def sync_view(client: AsyncApi, view: MemoryView) -> None:
 
 async def fetch_state(client: AsyncApi, url: str | None = None) -> State:
     """Return the first page of the state, with the newest memory entries of all pages."""
-    first = page = await client.state(url)
-    entries: dict[tuple[str, str], MemoryEntry] = {}
-    while True:
-        for entry in page.memory:
-            known = entries.get((entry.project, entry.key))
-            if known is None or known.version < entry.version:
-                entries[entry.project, entry.key] = entry
-        if page.next_page_token is None:
-            return replace(first, memory=tuple(entries.values()), next_page_token=None)
-        page = await client.state(page_token=page.next_page_token)
+    first = page = await client.inbox.state(url)
+    entries = list(page.memory)
+    while page.next_page_token is not None:
+        page = await client.inbox.state(page_token=page.next_page_token)
+        entries += page.memory
+    newest = {(e.project, e.key): e for e in sorted(entries, key=lambda entry: entry.version)}
+    return replace(first, memory=tuple(newest.values()), next_page_token=None)
 
 
 async def fetch_consistent_state(client: AsyncApi, url: str | None = None) -> State:

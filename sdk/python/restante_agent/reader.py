@@ -2,33 +2,29 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 from random import Random
 
-from restante_agent import clock
-from restante_agent.api_types.inbox import Page, State
-from restante_agent.checks import check_blocking_function, check_client, check_projects
-from restante_agent.client import Client
+from restante_agent._internal import clock
+from restante_agent._internal.checks import check_blocking_function, check_client, check_projects
+from restante_agent._internal.logs import log
+from restante_agent._internal.process_state import Jitter, ProcessLocal
+from restante_agent._internal.state_directory import state_directory
+from restante_agent.client import BlockingAdapter, Client, run_blocking
 from restante_agent.errors import (
     ACCESS_ERRORS,
     TRANSIENT_ERRORS,
     CursorGone,
-    IntermediaryError,
-    NotFound,
     RestanteError,
-    UnexpectedResponse,
     get_retry_after,
 )
-from restante_agent.process_state import Jitter, ProcessLocal
-from restante_agent.storage import Journal, Position, state_directory
+from restante_agent.types import Page
 from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
-from restante_agent.worker.loop import Recovery, get_resume_position
-
-log = logging.getLogger("restante_agent")
+from restante_agent.worker.journal import Journal, Position
+from restante_agent.worker.loop import Recovery, recover_position
 
 LONG_POLL_SECONDS = 30
 
@@ -37,7 +33,7 @@ class Reader:
     """Reads an inbox page by page, and saves its position between runs.
 
     The position moves past a page when you request the next one. The reader does not complete
-    events; use `Client.commit` for that.
+    events; use `Client.inbox.commit` for that.
 
     >>> for page in Reader(client).pages():
     ...     store(page.events)
@@ -50,8 +46,9 @@ class Reader:
         status: Read only events in this state.
         limit: The maximum number of events in a page.
         recovery: Called as ``recovery(error, state)`` after `CursorGone`, before reading continues.
-        random: Replaces the source of jitter in tests.
-        sleep: Replaces waiting in tests.
+
+    Raises:
+        ConfigurationError: The client is async or has no inbox, or the position cannot be saved.
 
     """
 
@@ -65,16 +62,16 @@ class Reader:
         status: str | None = None,
         limit: int = 100,
         recovery: Recovery | None = None,
-        random: Random | None = None,
-        sleep: Callable[[float], None] = clock.sleep,
+        _random: Random | None = None,
+        _sleep: Callable[[float], None] = clock.sleep,
     ) -> None:
         check_client(client, Client, "Reader")
         check_projects(projects)
         if recovery is not None:
             check_blocking_function(recovery, "recovery", "error", "state")
         self._client, self._projects, self._status = client, projects, status
-        self._limit, self._recovery, self._sleep = limit, recovery, sleep
-        self._random = random or Jitter()
+        self._limit, self._recovery, self._sleep = limit, recovery, _sleep
+        self._random = _random or Jitter()
         directory = state_directory(client.session.base_url, client.agent_id, state_dir)
         open_journal = partial(Journal, directory / f"{name}.sqlite3")
         with closing(open_journal()) as journal:  # A SQLite connection must not cross a fork.
@@ -129,7 +126,7 @@ class Reader:
         """Return the next page, or None after recovering from `CursorGone`."""
         position = self._position
         try:
-            return self._client.read(
+            return self._client.events.list(
                 position.cursor if position else None,
                 limit=self._limit,
                 projects=self._projects,
@@ -138,23 +135,9 @@ class Reader:
                 epoch=position.epoch if position else None,
             )
         except CursorGone as error:
-            self._recover_position(error)
+            api, journal = BlockingAdapter(self._client), self._journal.get()
+            self._position = run_blocking(recover_position(api, error, self._recovery, journal))
             return None
-
-    def _recover_position(self, error: CursorGone) -> None:
-        snapshot: State | None = None
-        if error.state_url is not None:
-            try:
-                snapshot = self._client.state(error.state_url)
-            except IntermediaryError:
-                raise
-            except (NotFound, UnexpectedResponse):
-                log.info("The state at %s is not available", error.state_url)
-        if self._recovery is not None:
-            self._recovery(error, snapshot)
-        position = get_resume_position(error, snapshot)
-        self._journal.get().reset(position)
-        self._position = position
 
     def _back_off(self, error: RestanteError, failures: int) -> None:
         if isinstance(error, ACCESS_ERRORS):

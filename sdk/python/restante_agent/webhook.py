@@ -23,14 +23,14 @@ from urllib.parse import urlsplit
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from restante_agent._internal.checks import check_blocking_function
+from restante_agent._internal.http import Response, parse_json_body
+from restante_agent._internal.process_state import ProcessLock
+from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.signing import content_digest, signature_base
-from restante_agent.checks import check_blocking_function
 from restante_agent.errors import UnexpectedResponse, parse_error
-from restante_agent.messages import Response, parse_json_body
-from restante_agent.process_state import ProcessLock
 from restante_agent.protocol.network import find_route
-from restante_agent.protocol.transport import lowercase_headers, open_http, translate_errors
-from restante_agent.urls import validate_base_url
+from restante_agent.protocol.transport import open_http, translate_errors
 
 __all__ = ["ChallengeResponse", "Delivery", "Receiver", "VerificationError", "make_key_fetcher"]
 
@@ -197,11 +197,9 @@ def make_key_fetcher(
     route = find_route(base_url, proxy, ca_file)
 
     def fetch() -> dict[str, Any]:
-        with translate_errors(route), open_http(route, None) as http:
+        with translate_errors(route), open_http(route) as http:
             raw = http.get(url, headers=route.get_headers(url), timeout=5.0)
-        response = Response(
-            status=raw.status_code, headers=lowercase_headers(raw.headers), content=raw.content
-        )
+        response = Response(status=raw.status_code, headers=dict(raw.headers), content=raw.content)
         if not response.is_json_success:
             raise parse_error(response.status, response.headers, response.content)
         jwks: dict[str, Any] = parse_json_body(response)

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from restante_agent import Client, RestanteError
+from restante_agent._internal.http import Request, Response
 from restante_agent.auth.store import SavedLogin
-from restante_agent.messages import Request, Response
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 
 
 def status(answer: Response) -> int:
@@ -43,7 +43,7 @@ def main(url: str, agent_id: str, folder: str, how: str) -> None:
     now = [0.0]
     kind = KilledBeforeStore if how == "killed" else SavedLogin
     login = kind(url, agent_id, base=Path(folder))
-    with Client(url, login=login, monotonic=lambda: now[0], wall=lambda: now[0]) as client:
+    with Client(url, _login=login, _monotonic=lambda: now[0], _wall=lambda: now[0]) as client:
         _print_line("ready")
         for line in sys.stdin:
             now[0] = float(line)

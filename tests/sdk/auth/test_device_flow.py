@@ -7,19 +7,19 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import httpx2
 import pytest
 
-from restante_agent import (
-    ConfigurationError,
-    InvalidScope,
-    OAuthError,
-    RestanteError,
-    UnexpectedResponse,
-    Unreachable,
-)
+from restante_agent import ConfigurationError, RestanteError, Unreachable
 from restante_agent.auth.login import DeviceCodes, NewLogin, log_in, log_out
 from restante_agent.auth.store import SavedLogin
-from restante_agent.errors import LoginBusy, LoginDenied
+from restante_agent.errors import (
+    InvalidScope,
+    LoginBusy,
+    LoginDenied,
+    OAuthError,
+    UnexpectedResponse,
+)
 from restante_agent.protocol.transport import Transport
 from tests.sdk.auth.fake_oauth_server import (
     BASE,
@@ -60,7 +60,7 @@ class Device:
         return bool(self.play(log_out(self.open_store(), random=Random(1), local=local)))
 
     def play(self, exchange: Any) -> Any:
-        sender = Transport(self.server.transport(), self.clock.monotonic)
+        sender = Transport(httpx2.Client(transport=self.server.transport()), self.clock.monotonic)
 
         def sleep(seconds: float) -> None:
             self.clock.sleep(seconds)

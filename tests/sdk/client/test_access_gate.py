@@ -14,9 +14,10 @@ from pathlib import Path
 import anyio
 import pytest
 
-from restante_agent import NO_RETRY, Client, ConfigurationError, IntermediaryError, Publication
+from restante_agent import Client, ConfigurationError, Publication
 from restante_agent.cli.env_file import read_env_file
-from restante_agent.cli.environment import remove_secrets
+from restante_agent.errors import IntermediaryError
+from restante_agent.listener.environment import remove_secrets
 from restante_agent.outbox import enqueue
 from restante_agent.protocol.network import find_route
 from restante_agent.webhook import make_key_fetcher
@@ -100,10 +101,10 @@ def run(account: Account, home: Path, *argv: str, **variables: str) -> str:
 def test_python_and_doctor_pass_the_gate(account: Account, monkeypatch: pytest.MonkeyPatch) -> None:
     async def read_stats() -> None:
         async with account.async_client() as client:
-            await client.stats()
+            await client.inbox.stats()
 
-    with account.client(retry=NO_RETRY) as client, pytest.raises(IntermediaryError, match=VARIABLE):
-        client.stats()
+    with account.client(max_retries=0) as client, pytest.raises(IntermediaryError, match=VARIABLE):
+        client.inbox.stats()
     assert VARIABLE in str(list(check_proxy(account.url, {})))
     monkeypatch.setenv(VARIABLE, f"\n {HEADERS}\n".replace("\n", "\r\n"))
     with account.client() as client, client.subscribe() as stream:

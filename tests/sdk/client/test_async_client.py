@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import inspect
 from random import Random
 
 import anyio
+import httpx2
 import pytest
 
-from restante_agent import AsyncClient, Client, InboxUpdated, Publication, StaleClaim
+from restante_agent import AsyncClient, Publication, StaleClaim
+from restante_agent.types import InboxUpdated
 from tests.sdk.client.test_client import bodies, fail_first, lose_first
 from tests.sdk.conftest import BASE, ManualClock
 from tests.sdk.fake_inbox import FakeInbox
@@ -21,23 +22,11 @@ def make_async_client(inbox: FakeInbox, clock: ManualClock) -> AsyncClient:
         BASE,
         AGENT,
         SECRET,
-        transport=transport_for(inbox),
-        random=Random(7),
-        monotonic=clock.monotonic,
-        sleep=clock.asleep,
+        http_client=httpx2.AsyncClient(transport=transport_for(inbox)),
+        _random=Random(7),
+        _monotonic=clock.monotonic,
+        _sleep=clock.asleep,
     )
-
-
-def test_both_clients_have_the_same_methods() -> None:
-    def calls(kind: type) -> dict[str, str]:
-        return {
-            name: str(inspect.signature(member))
-            for name, member in inspect.getmembers(kind)
-            if str(getattr(member, "__module__", "")).startswith("restante_agent.protocol.calls.")
-        }
-
-    assert calls(Client) == calls(AsyncClient)
-    assert len(calls(Client)) == 48
 
 
 def test_publish_claim_and_ack(inbox: FakeInbox, clock: ManualClock) -> None:
@@ -64,7 +53,7 @@ def test_concurrent_calls_share_one_token_request(inbox: FakeInbox, clock: Manua
     async def run() -> None:
         async with make_async_client(inbox, clock) as client, anyio.create_task_group() as group:
             for _ in range(10):
-                group.start_soon(client.stats)
+                group.start_soon(client.inbox.stats)
 
     anyio.run(run)
     assert inbox.tokens_issued == 1

@@ -15,8 +15,10 @@ import httpx2
 import pytest
 import trustme
 
-from restante_agent import Ack, Client, IntermediaryError, Publication, Settlement
+from restante_agent import Ack, Client, Publication
 from restante_agent.cli.output import get_exit_code
+from restante_agent.errors import IntermediaryError
+from restante_agent.types import Settlement
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
@@ -78,9 +80,9 @@ def open_stream(client: Client) -> None:
 @pytest.mark.parametrize(
     ("path", "call"),
     [
-        ("/oauth/token", lambda client: client.stats()),
-        ("/signing-keys", lambda client: client.stats()),
-        ("/inbox", lambda client: client.read(0)),
+        ("/oauth/token", lambda client: client.inbox.stats()),
+        ("/signing-keys", lambda client: client.inbox.stats()),
+        ("/inbox", lambda client: client.events.list(0)),
         ("/ack", lambda client: client.ack("evt_1", 1, result="done")),
         ("/reject", lambda client: client.reject("evt_1", 1, reason="no")),
         ("/renew", lambda client: client.renew("evt_1", 1)),
@@ -118,7 +120,7 @@ def test_refresh_and_logout_keep_the_stored_login(
     before = family.tokens
     refusing = intercept(family.server.transport(), response, lambda sent: sent.method == "POST")
     with pytest.raises(IntermediaryError):
-        family.client(transport=refusing).perform(ECHO_TOKEN)
+        family.client(http_client=httpx2.Client(transport=refusing)).perform(ECHO_TOKEN)
     device = Device(clock, tmp_path)
     monkeypatch.setattr(device.server, "transport", lambda: refusing)
     with pytest.raises(IntermediaryError):
@@ -190,7 +192,9 @@ def test_worker_outlasts_refusals_by_nginx(
             event_id = client.publish(event).events[0].event_id
             wait_until(lambda: count_refusals() > refusals, "the worker logs a refusal")
             nginx.switch.unlink()
-            wait_until(lambda: client.receipt(event_id).result == "done", "the event is handled")
+            wait_until(
+                lambda: client.receipts.get(event_id).result == "done", "the event is handled"
+            )
 
         refuse_then_allow(0)
         refuse_then_allow(count_refusals())
@@ -203,24 +207,24 @@ OVERSIZED_WORKERS = {
     "blocking": """
 import os
 from restante_agent import Agent, Client, Turn
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 big = "x" * 2_000_000
 results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
 handle = lambda delivery: results[delivery.event.payload["n"]]
-agent = Agent(Client.from_environment(), handle, consumer="crashed")
+agent = Agent(Client(), handle, consumer="crashed")
 Journal(agent.state_dir / "record.sqlite3").add(os.environ["FINISHED"], big)
 agent.run(until_empty=True)
 """,
     "async": """
 import anyio, os
 from restante_agent import AsyncAgent, AsyncClient, Turn
-from restante_agent.storage import Journal
+from restante_agent.worker.journal import Journal
 big = "x" * 2_000_000
 results = [None, big, Turn(ack=big), Turn(memory={"k": big}), "small"]
 async def handle(delivery):
     return results[delivery.event.payload["n"]]
 async def main():
-    async with AsyncClient.from_environment() as client:
+    async with AsyncClient() as client:
         agent = AsyncAgent(client, handle, consumer="crashed")
         Journal(agent.state_dir / "record.sqlite3").add(os.environ["FINISHED"], big)
         await agent.run(until_empty=True)
@@ -256,7 +260,9 @@ def test_result_above_the_limit_of_nginx_rejects_the_event(
         subprocess.run(argv, env=env, cwd=with_package(tmp_path), timeout=60, check=True)
         assert [outcome(client, event_id) for event_id in ids] == [*[TOO_LARGE] * 4, "small"]
         for event_id in ids[:4]:
-            assert re.search(r"2000\d{3} bytes.*proxy", str(client.receipt(event_id).last_error))
+            assert re.search(
+                r"2000\d{3} bytes.*proxy", str(client.receipts.get(event_id).last_error)
+            )
 
 
 @pytest.mark.parametrize("refusals", [1, 2, 3, 4, 5, 6])
@@ -274,12 +280,12 @@ def test_proxy_that_answers_413_to_everything_is_waited_out(
 @pytest.mark.parametrize(
     ("path", "call"),
     [
-        ("/oauth/token", lambda client: client.stats()),
+        ("/oauth/token", lambda client: client.inbox.stats()),
         ("/ack", lambda client: client.ack("evt_1", 1)),
         ("/release", lambda client: client.release("evt_1", 1)),
         ("/reject", lambda client: client.reject("evt_1", 1, reason="no")),
         ("/renew", lambda client: client.renew("evt_1", 1)),
-        ("/turn", lambda client: client.turn([Settlement("evt_1", 1, Ack())])),
+        ("/turn", lambda client: client.leases.turn([Settlement("evt_1", 1, Ack())])),
     ],
 )
 def test_foreign_json_with_status_200_is_a_temporary_failure(

@@ -16,7 +16,7 @@ import pytest
 import trustme
 
 from restante_agent import Client, ConfigurationError
-from restante_agent.urls import is_loopback
+from restante_agent._internal.urls import is_loopback
 from testkit.ports import free_port
 from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.proxies import Nginx
@@ -33,10 +33,10 @@ from restante_agent import AsyncClient, Client
 from restante_agent.webhook import make_key_fetcher
 
 async def main():
-    async with AsyncClient.from_environment() as client:
-        await client.stats()
+    async with AsyncClient() as client:
+        await client.inbox.stats()
 
-with Client.from_environment() as client, client.subscribe() as stream:
+with Client() as client, client.subscribe() as stream:
     next(iter(stream))
 anyio.run(main)
 make_key_fetcher(os.environ["RESTANTE_URL"])()

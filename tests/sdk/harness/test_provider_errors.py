@@ -10,13 +10,14 @@ from unittest.mock import patch
 
 import pytest
 
-from restante_agent import Ack, AttemptFailed, Delivery, Outage
-from restante_agent.cli.harness.base import Run
-from restante_agent.cli.harness.claude import ClaudeCode
-from restante_agent.cli.harness.codex import Codex
-from restante_agent.cli.harness.handler import HarnessHandler
-from restante_agent.cli.harness.writable import WritableFolders
-from restante_agent.cli.record_store import RecordStore
+from restante_agent import Ack, AttemptFailed, Outage
+from restante_agent.harnesses.base import Run
+from restante_agent.harnesses.claude import ClaudeCode
+from restante_agent.harnesses.codex import Codex
+from restante_agent.harnesses.handler import HarnessHandler
+from restante_agent.harnesses.writable import WritableFolders
+from restante_agent.listener.record_store import RecordStore
+from restante_agent.worker.delivery import WorkerDelivery
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
@@ -56,7 +57,7 @@ def handle(station: Workstation, harness: str) -> Handle:
     def run(reply: Reply, text: str = "Hello.", *arguments: str, **variables: str) -> object:
         station.model.respond = lambda *_: reply
         program = build(arguments=arguments, environ=environ | variables)
-        delivery = Delivery(replace(event, event_id=text[:20], payload={"text": text}))
+        delivery = WorkerDelivery(replace(event, event_id=text[:20], payload={"text": text}))
         with patch.dict("os.environ", HOME=environ["HOME"], PATH=environ["PATH"]):
             return HarnessHandler(program, PROMPT, 120, None)(delivery)
 
@@ -161,7 +162,7 @@ def test_sender_does_not_see_the_providers_error(station: Workstation, handle: H
 def test_timeout_of_a_working_model_fails_the_event(handle: Handle) -> None:
     with (
         patch.object(Run, "note_output", autospec=True, side_effect=Run.note_output) as output,
-        patch("restante_agent.clock.Stopwatch.read", lambda _: 999 * output.call_count),
+        patch("restante_agent._internal.clock.Stopwatch.read", lambda _: 999 * output.call_count),
         pytest.raises(AttemptFailed, match="timed out"),
     ):
         handle("Still working.")
@@ -180,5 +181,5 @@ def test_listener_uses_no_attempt_for_an_outage(station: Workstation, harness: s
     listener, event_id = station.listen(harness), station.publish(max_attempts=1)
     wait_until(is_waiting, "the outage")
     listener.stop()
-    receipt = station.client.receipt(event_id)
+    receipt = station.client.receipts.get(event_id)
     assert (receipt.status, receipt.attempts, receipt.last_error) == ("pending", 0, None)

@@ -13,12 +13,12 @@ from unittest.mock import Mock, patch
 import pytest
 from click.testing import CliRunner
 
-from restante_agent.cli.harness import claude_rules, codex_rules
-from restante_agent.cli.harness.base import Usage
-from restante_agent.cli.harness.claude_rules import collect_restrictions, list_unreadable
-from restante_agent.cli.harness.instructions import FolderInstructions
+from restante_agent._internal.state_directory import state_directory
 from restante_agent.cli.main import main
-from restante_agent.storage import state_directory
+from restante_agent.harnesses import claude_rules, codex_rules
+from restante_agent.harnesses.base import Usage
+from restante_agent.harnesses.claude_rules import collect_restrictions, list_unreadable
+from restante_agent.harnesses.instructions import FolderInstructions
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROVIDER_KEY, Workstation
 from tests.support.mcp_clients.launch import PRIVATE_MARKER
@@ -137,7 +137,9 @@ def test_running_command_hides_no_rule_from_the_next_event(station: Workstation)
     station.call_tools(("exec_command", {"cmd": "touch ran; sleep 600", "yield_time_ms": 30_000}))
     station.listen("codex", "--folder=work/app", "--tools=shell", "--concurrency=2", CODEX_WRITES)
     first, ran = station.publish(), station.folder / "app/ran"
-    wait_until(lambda: ran.exists() or station.client.receipt(first).result, "the first command")
+    wait_until(
+        lambda: ran.exists() or station.client.receipts.get(first).result, "the first command"
+    )
     station.call_tools(("exec_command", {"cmd": "cat secret"}))
     (output,) = station.ask().result
     assert "Permission denied" in output or "namespace" in output
@@ -256,7 +258,7 @@ def test_secret_that_codex_cannot_hide_is_refused(home: Path) -> None:
     for options in ("--env-file=a[1].env", "--folder=state/work --state-dir=state"):
         (home / "state/work").mkdir(parents=True, exist_ok=True)
         assert read_error(home, f"{CODEX} {options}") == ""
-        with patch("restante_agent.cli.harness.codex._SYSTEM_FOLDERS", [str(home)]):
+        with patch("restante_agent.harnesses.codex._SYSTEM_FOLDERS", [str(home)]):
             assert "cannot hide the credentials" in read_error(home, f"{CODEX} {options}")
 
 

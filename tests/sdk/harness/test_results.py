@@ -21,17 +21,18 @@ import psutil
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Ack, Delivery, Reject, Release, RunReport, Stopped
+from restante_agent import Ack, Reject, Release
 from restante_agent.cli.listen import listen as listen_command
-from restante_agent.cli.questions import ApprovalInbox
-from restante_agent.cli.results.command import ResultCommand
-from restante_agent.cli.results.handler import ResultHandler
-from restante_agent.cli.results.store import ResultStore
-from restante_agent.cli.service.listener import plan_service
-from restante_agent.cli.wait_socket import WaitSocket
-from restante_agent.errors import ConfigurationError
-from restante_agent.storage import Journal
-from restante_agent.worker.delivery import StopReason
+from restante_agent.cli.service import parse_plan
+from restante_agent.errors import ConfigurationError, Stopped
+from restante_agent.listener.questions import ApprovalInbox
+from restante_agent.listener.results.command import ResultCommand
+from restante_agent.listener.results.handler import ResultHandler
+from restante_agent.listener.results.store import ResultStore
+from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.types import RunReport, StopReason
+from restante_agent.worker.delivery import WorkerDelivery
+from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.processes import Process
 from testkit.unavailable import run, skip_if_unavailable
@@ -78,7 +79,7 @@ def list_saved(station: Workstation) -> list[Path]:
     return list(station.home.glob("state/**/results/*"))
 
 
-def claim(station: Workstation) -> Delivery:
+def claim(station: Workstation) -> WorkerDelivery:
     station.publish()
     return DeliveryWithoutWorker(station.client.claim().events[0], station.client)
 
@@ -148,7 +149,7 @@ def test_lost_ack_does_not_repeat_the_command(tmp_path: Path) -> None:
             wait_until(lambda: journal.find(event_id), "the command to succeed")
         listener.kill_group()
         server.served.restart()
-        assert station.client.receipt(event_id).status == "claimed"
+        assert station.client.receipts.get(event_id).status == "claimed"
         listen(station)
         assert station.wait(event_id).result == "Draft"
         assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
@@ -162,7 +163,7 @@ def test_dropping_an_undelivered_result_is_logged(
     store.put(event, '"Draft"')
     caplog.set_level("INFO")
     station.client.release(event.event_id, event.claim_generation)
-    station.client.cancel(event.event_id, reason="Test", project=PROJECT)
+    station.client.events.cancel(event.event_id, reason="Test", project=PROJECT)
     store.clean()
     assert f"status=cancelled event_id={event.event_id}" in caplog.text
 
@@ -192,7 +193,7 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
     event_id = station.publish(max_attempts=1)
 
     def list_open() -> list[str]:
-        receipts = station.client.receipts(correlation_id=event_id).events
+        receipts = station.client.receipts.list(correlation_id=event_id).events
         return [r.event_id for r in receipts if r.status == "pending" and r.event_id != event_id]
 
     for decision, error in (("respond", "not_confirmed"), ("accept", "on_result_exit_1")):
@@ -201,7 +202,7 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
         assert error in str(station.wait(event_id).last_error)
         person.page = parse(person.http.get("/quarantine/redrive", params={"event": event_id}).text)
         person.send("/quarantine/redrive", why="Test")
-    wait_until(lambda: station.client.receipt(event_id).result == "Draft", "the result")
+    wait_until(lambda: station.client.receipts.get(event_id).result == "Draft", "the result")
     assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
 
 
@@ -420,9 +421,9 @@ def test_service_needs_the_commands_variables_and_records_no_webhook_url(
 ) -> None:
     monkeypatch.setenv("TOPIC", "alerts")
     words = ["listen", f"--state-dir={tmp_path}", "--exec=cat", "--confirm=Post?", "--on-result"]
-    assert "TOPIC" in plan_service([*words, 'cp "$RESTANTE_RESULT_FILE" "$TOPIC"']).missing
+    assert "TOPIC" in parse_plan([*words, 'cp "$RESTANTE_RESULT_FILE" "$TOPIC"']).missing
     with pytest.raises(ConfigurationError, match="--on-result contains"):
-        plan_service([*words, "curl https://hooks.slack.com/services/T0/B0/a"])
+        parse_plan([*words, "curl https://hooks.slack.com/services/T0/B0/a"])
 
 
 WAIT = "touch started; until [ -e go ]; do sleep 0.1; done; echo Draft"
@@ -446,7 +447,7 @@ def test_superseding_stops_no_schedule_and_no_ordinary_handler(
     schedule: Mock | None, *, is_asked: bool
 ) -> None:
     event = Mock(schedule=schedule, lease_remaining_ms=1000, claim_generation=1, attempts=1)
-    delivery, client = Delivery(event), Mock()
+    delivery, client = WorkerDelivery(event), Mock()
     delivery.stops_if_superseded = is_asked
     client.with_options().renew = AsyncMock(return_value=Mock(raw={"superseded": True}))
     asyncio.run(LeaseRenewer(client, MagicMock(), consumer="a", lease_seconds=60).renew(delivery))

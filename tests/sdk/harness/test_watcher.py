@@ -11,13 +11,14 @@ from unittest.mock import AsyncMock, patch
 import anyio
 import pytest
 
-from restante_agent import AsyncClient, Client, IntermediaryError, Publication
-from restante_agent import clock as agent_clock
-from restante_agent.harness import watcher as watcher_module
-from restante_agent.harness.pauses import WakePauses
-from restante_agent.harness.watcher import WakeWatcher
-from restante_agent.messages import Request
-from restante_agent.protocol.calls.base import Call
+from restante_agent import AsyncClient, Client, Publication
+from restante_agent._internal import clock as agent_clock
+from restante_agent._internal.http import Request
+from restante_agent.errors import IntermediaryError
+from restante_agent.interactive import watcher as watcher_module
+from restante_agent.interactive.pauses import WakePauses
+from restante_agent.interactive.watcher import WakeWatcher
+from restante_agent.resources.base import Call
 from tests.sdk.conftest import ManualClock
 from tests.sdk.real_server import PROJECT, Server
 
@@ -74,8 +75,8 @@ async def test_burst_causes_one_wake_and_claims_nothing(inbox: Inbox) -> None:
     for _ in range(7):
         inbox.publish(7)
         assert await watcher.check() == 0
-    assert inbox.client.stats().claimable == 50
-    assert inbox.client.receipt(first).raw["stage"] == "available"
+    assert inbox.client.inbox.stats().claimable == 50
+    assert inbox.client.receipts.get(first).raw["stage"] == "available"
     for _ in range(5):  # The harness works through the burst.
         inbox.complete(10)
         assert await watcher.check() == 0

@@ -10,18 +10,17 @@ from typing import Any
 
 import pytest
 
-from restante_agent import (
+from restante_agent import Reader, RestanteError
+from restante_agent.errors import (
     InsufficientScope,
     InvalidClient,
     InvalidScope,
     OAuthError,
-    Reader,
-    RestanteError,
     Unauthenticated,
+    parse_error,
 )
-from restante_agent.errors import parse_error
-from restante_agent.storage import Position
 from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, ReconnectBackoff
+from restante_agent.worker.journal import Position
 from restante_agent.worker.loop import PROJECT_RETRY_SECONDS
 from tests.sdk.agents import ManualFetcher, claim_requests
 from tests.sdk.conftest import AccessDenial, ManualClock, make_client, pass_through
@@ -179,7 +178,7 @@ def test_reader_waits_for_access_only_if_it_had_access(
             inbox.before = pass_through
             inbox.publish()
 
-    reader = Reader(client, state_dir=tmp_path, sleep=sleep, random=Random(1))
+    reader = Reader(client, state_dir=tmp_path, _sleep=sleep, _random=Random(1))
     inbox.publish()
     pages = reader.pages()
     assert len(next(pages).events) == 1
@@ -193,7 +192,7 @@ def test_reader_waits_for_access_only_if_it_had_access(
     )
     reader.close()
     inbox.before = deny_access
-    fresh = Reader(make_client(inbox, clock), state_dir=tmp_path, sleep=sleep)
+    fresh = Reader(make_client(inbox, clock), state_dir=tmp_path, _sleep=sleep)
     with pytest.raises((OAuthError, Unauthenticated, InsufficientScope)):
         next(fresh.pages())
     fresh.close()

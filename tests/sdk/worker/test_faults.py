@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from restante_agent import Agent, Client, Delivery, Publication, RetryPolicy
+from restante_agent import Agent, Client, Delivery, Publication
+from restante_agent.types import RetryPolicy
 from tests.acceptance.seeds import new_seed
 from tests.sdk.conftest import ManualClock, make_client
 from tests.sdk.fake_inbox import FakeInbox
@@ -60,7 +61,7 @@ def test_publish_claim_and_ack_take_effect_once(plan: list[str | None]) -> None:
     clock = ManualClock()
     inbox = FakeInbox(clock.monotonic)
     client = make_client(
-        inbox, clock, retry=RetryPolicy(attempts=100, budget_seconds=1e6, cap_seconds=0.001)
+        inbox, clock, max_retries=RetryPolicy(attempts=100, budget_seconds=1e6, cap_seconds=0.001)
     )
     Faults(inbox, plan)
     for number in range(3):
@@ -111,10 +112,10 @@ def test_agent_handles_each_event_once_despite_faults(tmp_path: Path) -> None:
 
     with (
         served(inbox) as server,
-        Client(server.url, AGENT, SECRET, monotonic=clock.monotonic, sleep=no_wait) as client,
+        Client(server.url, AGENT, SECRET, _monotonic=clock.monotonic, _sleep=no_wait) as client,
     ):
         agent = Agent(
-            client, handle, state_dir=tmp_path, concurrency=4, clock=clock, random=Random(seed)
+            client, handle, state_dir=tmp_path, concurrency=4, _clock=clock, _random=Random(seed)
         )
         while not inbox.all_completed():
             # Some fault lists fail enough claims in a row to exceed the default timeout.

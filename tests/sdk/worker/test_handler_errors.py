@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 import restante_agent as sdk
-from restante_agent.api_types.leases import HandlerOutcome
 from tests.sdk.real_server import PROJECT, Server
 
 
@@ -25,8 +24,6 @@ MISTAKES: list[tuple[Any, str]] = [
     (sdk.Turn(publish=[FORBIDDEN_PUBLICATION]), "agent:other:publish"),
     (sdk.Release(-1), "delay_seconds"),
     (sdk.Release(float("nan")), "delay_seconds"),
-    (sdk.Release(error=sdk.Failure("c", "m", INVALID)), "/error/outcome"),
-    (sdk.Release(error=INVALID), "Pass Failure"),
     (sdk.AttemptFailed("c", outcome=INVALID), "/error/outcome"),
     (sdk.Turn(reject=INVALID), "a Reject"),
     (UnreadableError(), "UnreadableError"),
@@ -38,7 +35,7 @@ def test_handler_mistake_fails_one_attempt_and_is_named(
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         mistake, _ = MISTAKES[delivery.event.payload["n"]]
-        if isinstance(mistake, Exception) and not isinstance(mistake, HandlerOutcome):
+        if isinstance(mistake, Exception):
             raise mistake
         return mistake
 
@@ -56,5 +53,5 @@ def test_handler_mistake_fails_one_attempt_and_is_named(
         summary = sdk.Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
         assert summary.claimed == summary.failed == len(MISTAKES)
         for event, (_, expected) in zip(sent, MISTAKES, strict=True):
-            assert expected in str(client.event(event.event_id).last_error)
+            assert expected in str(client.events.get(event.event_id).last_error)
     assert "[invalid_scope]" in caplog.text

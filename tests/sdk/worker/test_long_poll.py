@@ -9,8 +9,9 @@ import anyio
 import httpx2
 import pytest
 
-from restante_agent import Ack, Agent, AsyncAgent, Delivery, Publication, Release, Summary
+from restante_agent import Ack, Agent, AsyncAgent, Delivery, Publication, Release
 from restante_agent.client import run_blocking
+from restante_agent.types import Summary
 from restante_agent.worker import loop
 from testkit.waiting import wait_until
 from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, noop_handler, running
@@ -83,7 +84,7 @@ def waits_are_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the machine's load from ending a wait."""
     monkeypatch.setattr(loop, "LONG_POLL_SECONDS", 30)
     monkeypatch.setattr(loop, "LONG_POLL_WINDOW_SECONDS", 600.0)
-    monkeypatch.setattr("restante_agent.worker.leases.MAX_RENEW_SECONDS", 600.0)
+    monkeypatch.setattr("restante_agent.worker.lease_table.MAX_RENEW_SECONDS", 600.0)
 
 
 @pytest.mark.usefixtures("waits_are_long")
@@ -138,13 +139,18 @@ def test_single_event_costs_two_requests(account: Account, tmp_path: Path) -> No
         if len(seen) == 6:
             agent.stop()
 
-    with account.client(transport=log) as client, account.client() as sender:
+    with (
+        account.client(http_client=httpx2.Client(transport=log)) as client,
+        account.client() as sender,
+    ):
         agent = Agent(client, handle, state_dir=tmp_path, lease_seconds=600)
         with running(agent):
             wait_until(lambda: {"claim", "subscribe"} <= set(log.names), "the worker is idle")
             for _ in range(6):
                 event_id = sender.publish(note).events[0].event_id
-                wait_until(lambda e=event_id: sender.receipt(e).status == "completed", "the ack")
+                wait_until(
+                    lambda e=event_id: sender.receipts.get(e).status == "completed", "the ack"
+                )
     assert log.names[seen[0] : seen[5]] == ["claim"] * 5  # The other request is the publish.
 
 
@@ -152,7 +158,7 @@ def test_backlog_costs_one_request_for_250_events(account: Account, tmp_path: Pa
     log = RequestLog()
     with account.client() as sender:
         sender.publish_many([make_note(account)] * 755)
-    with account.client(transport=log) as client:
+    with account.client(http_client=httpx2.Client(transport=log)) as client:
         agent = Agent(client, noop_handler, state_dir=tmp_path, lease_seconds=600, stream=False)
         assert agent.run(until_empty=True) == Summary(claimed=755, acked=755)
     # Eight claims grow from 1 to 128 events, two are full, and the last two find nothing.
@@ -178,7 +184,9 @@ async def test_cancelled_run_confirms_its_ack(
     async def handle(_: Delivery) -> None:
         pass
 
-    async with account.async_client(transport=Transport()) as client:
+    async with account.async_client(
+        http_client=httpx2.AsyncClient(transport=Transport())
+    ) as client:
         async with anyio.create_task_group() as group:
             group.start_soon(AsyncAgent(client, handle, state_dir=tmp_path, lease_seconds=600).run)
             await is_idle.wait()

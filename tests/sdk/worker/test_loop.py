@@ -8,20 +8,16 @@ from typing import Any
 
 import pytest
 
-from restante_agent import (
-    Ack,
-    AskFailed,
-    AttemptFailed,
-    Delivery,
-    Failure,
-    FailureOutcome,
-    Reject,
-    Release,
-    StopReason,
-)
-from restante_agent.api_types.leases import HandlerOutcome
+from restante_agent import Ack, AskFailed, AttemptFailed, Delivery, Reject, Release
+from restante_agent.types import FailureOutcome, StopReason
 from testkit.waiting import wait_until
-from tests.sdk.agents import LONG_LEASE_SECONDS, is_streaming, make_agent, noop_handler, running
+from tests.sdk.agents import (
+    LONG_LEASE_SECONDS,
+    is_streaming,
+    make_agent,
+    noop_handler,
+    running,
+)
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
 
@@ -136,7 +132,7 @@ def test_cancel_request_stops_the_handler_and_releases_the_event(
             "pending",
             ("upstream", "down", "none"),
         ),
-        (Failure("upstream", "down"), "pending", ("upstream", "down", "failed")),
+        (AttemptFailed("upstream", "down"), "pending", ("upstream", "down", "failed")),
         ("text", "completed", None),
     ],
 )
@@ -149,7 +145,7 @@ def test_handler_outcomes_reach_the_server(
     def handle(delivery: Delivery) -> Any:
         if delivery.event.attempts > 1:
             return Release(delay_seconds=600)
-        if isinstance(result, BaseException) and not isinstance(result, HandlerOutcome):
+        if isinstance(result, BaseException):
             raise result
         return result
 
@@ -183,7 +179,7 @@ def test_last_failed_attempt_is_logged_as_quarantined(
     again = server.inbox.publish(max_attempts=5)
 
     def fail(delivery: Delivery) -> Release:
-        return Release(600, Failure("odd", "it fails"))
+        return AttemptFailed("odd", "it fails", delay_seconds=600)
 
     make_agent(server, fail, tmp_path).run(until_empty=True)
     assert [server.inbox.rows[one].status for one in (last, again)] == ["quarantined", "pending"]

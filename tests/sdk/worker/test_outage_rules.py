@@ -13,14 +13,14 @@ from restante_agent import (
     AttemptFailed,
     ConfigurationError,
     Delivery,
-    Failure,
     Outage,
     Reject,
     Release,
 )
-from restante_agent.checks import check_outage_errors
+from restante_agent._internal.checks import check_outage_errors
+from restante_agent.worker.actions import find_outage
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import HandlerStart, OutageWait
-from restante_agent.worker.settle import release_for_outage
 
 
 class ManualWait(OutageWait):
@@ -37,7 +37,7 @@ class ManualWait(OutageWait):
         """Start a handler as soon as the wait allows it."""
         self.now += self.seconds_left
         event = Mock(event_id=event_id, lease_remaining_ms=1000, claim_generation=1, attempts=1)
-        delivery = Delivery(event)
+        delivery = WorkerDelivery(event)
         if self.is_active:
             assert self.start_handler(delivery) is None
             self.start_probe(delivery)
@@ -75,7 +75,7 @@ def test_concurrent_reports_count_once_and_the_longest_wait_applies() -> None:
         (Release(), 0),
         (Reject("no"), 0),
         (Ack(), 0),
-        (Release(error=Failure("c", "m")), 5),
+        (AttemptFailed("c", "m"), 5),
     ],
 )
 def test_probe_that_proves_nothing_is_followed_by_another(ending: Any, expected: int) -> None:
@@ -101,7 +101,7 @@ def test_event_is_postponed_alone_after_another_succeeded() -> None:
     [(0, None), (-1, None), (math.nan, None), ("x", None), ("30", 30), (1e-9, 1), (math.inf, 3600)],
 )
 def test_seconds_are_corrected(seconds: Any, expected: float | None) -> None:
-    assert release_for_outage(Outage("down", seconds)) == Release(expected, outage="down")
+    assert find_outage(Outage("down", seconds)) == Outage("down", expected)
 
 
 @pytest.mark.parametrize(
@@ -114,17 +114,17 @@ def test_seconds_are_corrected(seconds: Any, expected: float | None) -> None:
     ids=["empty", "controls", "long"],
 )
 def test_reason_becomes_one_printable_line(reason: str, expected: str) -> None:
-    assert release_for_outage(Outage(reason)) == Release(outage=expected)
+    assert find_outage(Outage(reason)) == Outage(expected)
 
 
 def test_group_is_an_outage_if_a_member_is() -> None:
     group = ExceptionGroup("outer", [ValueError(), ExceptionGroup("inner", [TimeoutError()])])
-    assert release_for_outage(group) is None
-    assert release_for_outage(group, (OSError,)) == Release(outage="TimeoutError")
+    assert find_outage(group) is None
+    assert find_outage(group, (OSError,)) == Outage("TimeoutError")
 
 
 def test_attempt_failed_is_never_an_outage() -> None:
-    assert release_for_outage(AttemptFailed("code"), (Exception,)) is None
+    assert find_outage(AttemptFailed("code"), (Exception,)) is None
 
 
 @pytest.mark.parametrize("classes", [OSError, "OSError", (OSError(),), [KeyboardInterrupt]])

@@ -41,8 +41,8 @@ class StoppedClock:
 def make_timed_agent(
     server: FakeServer, handler: Any, path: Path, clock: StoppedClock, **options: Any
 ) -> Agent:
-    client = Client(server.url, AGENT, SECRET, monotonic=clock.monotonic)
-    return Agent(client, handler, state_dir=path, clock=clock, **options)
+    client = Client(server.url, AGENT, SECRET, _monotonic=clock.monotonic)
+    return Agent(client, handler, state_dir=path, _clock=clock, **options)
 
 
 def claim_limits(prefetcher: Prefetcher, claims: int, seconds: float, free: int = 1) -> list[int]:
@@ -242,16 +242,17 @@ POISONED_WORKER = """
 import os, signal
 from restante.context import Limits
 from restante_agent import Agent, Client
-from restante_agent.worker import prefetch, settler
+from restante_agent.worker import prefetch
+from restante_agent.worker import settlement_queue
 
-prefetch.HOLD_SECONDS = settler.FLUSH_SECONDS = 30.0
+prefetch.HOLD_SECONDS = settlement_queue.FLUSH_SECONDS = 30.0
 
 def handle(delivery):
     print(delivery.event.payload["n"], flush=True)
     if delivery.event.type == "poison":
         os.kill(os.getpid(), signal.SIGKILL)
 
-Agent(Client.from_environment(), handle, stream=False).run(until_empty=True)
+Agent(Client(), handle, stream=False).run(until_empty=True)
 """
 
 
@@ -284,7 +285,7 @@ def test_poison_event_quarantines_no_other_event(real_server: Server, tmp_path: 
             )
             for _ in range(4)
         ]
-        receipts = [client.receipt(event_id) for event_id in ids]
+        receipts = [client.receipts.get(event_id) for event_id in ids]
     assert [run.returncode for run in runs] == [-9, -9, -9, 0], runs[-1].stderr
     handled = sorted(int(n) for run in runs for n in run.stdout.split())
     assert handled == sorted([*range(len(ids)), poison, poison])

@@ -20,13 +20,13 @@ from pydantic import BaseModel
 
 import restante_agent as sdk
 from restante.inbox.runs import load_runs
-from restante_agent import jsontext, storage
-from restante_agent.api_types.leases import HandlerOutcome
-from restante_agent.jsontext import MAX_DEPTH
-from restante_agent.protocol.calls import Calls
-from restante_agent.storage import Journal
+from restante_agent import _json
+from restante_agent._json import MAX_DEPTH
+from restante_agent.resources import Calls
 from restante_agent.webhook import Delivery as WebhookDelivery
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
+from restante_agent.worker import journal
+from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.waiting import wait_until
@@ -72,7 +72,7 @@ def publish(client: sdk.Client, count: int = 1, **payload: Any) -> list[str]:
 
 def outcome(client: sdk.Client, event_id: str) -> Any:
     """Return the stored result, or the code at the start of the reason for the rejection."""
-    receipt = client.receipt(event_id)
+    receipt = client.receipts.get(event_id)
     if receipt.status == "completed":
         return receipt.result
     assert (receipt.status, receipt.attempts) == ("quarantined", 1)
@@ -246,7 +246,8 @@ def test_commands_send_json_results_byte_for_byte(real_server: Server, tmp_path:
         account.run("listen", "--until-empty", "--exec", command, state=tmp_path)
         for event_id, text in zip(ids, ["1.10", *EXACT], strict=True):
             call = replace(
-                Calls(client.session).receipt(event_id), parse=lambda response: response.content
+                Calls(client.session).receipts.get(event_id),
+                parse=lambda response: response.content,
             )
             assert re.search(f'"result":{re.escape(text)}[,}}]', client.perform(call).decode())
 
@@ -262,16 +263,16 @@ def test_exec_command_reports_progress(real_server: Server, tmp_path: Path) -> N
         (event_id,) = publish(client)
         words = ("listen", "--until-empty", "--pass-credentials", "--exec", command)
         account.run(*words, state=tmp_path)
-        assert client.receipt(event_id).progress == {"step": 2}
+        assert client.receipts.get(event_id).progress == {"step": 2}
 
 
 @pytest.mark.parametrize("text", EXACT)
 def test_record_keeps_a_result_byte_for_byte(tmp_path: Path, text: str) -> None:
     with closing(Journal(tmp_path / "record.sqlite3")) as finished:
-        finished.add("evt_1", jsontext.loads_exact(text.encode()))
+        finished.add("evt_1", _json.loads_exact(text.encode()))
         known = finished.find("evt_1")
     assert known is not None
-    assert jsontext.dumps([known.result]) == f"[{text}]".encode()
+    assert _json.dumps([known.result]) == f"[{text}]".encode()
 
 
 @pytest.mark.slow
@@ -311,10 +312,11 @@ def test_webhook_handler_result_is_stored_or_rejected(
         (sdk.Reject("no"), ("quarantined", None)),
         (sdk.AskFailed("unroutable", "loop", event_id=None), ("quarantined", None)),
         (sdk.Release(delay_seconds=60), ("pending", None)),
+        (sdk.AttemptFailed("down"), ("pending", None)),
         (sdk.Turn(ack="done", memory={"key": 1}), ("completed", "done")),
         (sdk.Turn(ack="done", memory={"key": {1}}), ("pending", None)),
     ],
-    ids=["result", "too-large", "reject", "loop", "release", "turn", "invalid-turn"],
+    ids=["result", "too-large", "reject", "loop", "release", "failure", "turn", "invalid-turn"],
 )
 def test_webhook_handler_settles_through_the_client(
     real_server: Server, adapter: str, returned: Any, expected: Any
@@ -326,7 +328,7 @@ def test_webhook_handler_settles_through_the_client(
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
 
         def handle(_: object) -> Any:
-            if isinstance(returned, Exception) and not isinstance(returned, HandlerOutcome):
+            if isinstance(returned, Exception):
                 raise returned
             return returned
 
@@ -338,7 +340,7 @@ def test_webhook_handler_settles_through_the_client(
             status = handle_flask_request(receiver, request, handle, client=client)[1]
         else:
             status, _ = asgi(app, b"{}", {})
-        receipt = client.receipt(event_id)
+        receipt = client.receipts.get(event_id)
     assert (status, receipt.status, receipt.result) == (202, *expected)
 
 
@@ -359,13 +361,13 @@ def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_p
         """
         run_node(account, tmp_path, program)
         for event_id, message in zip(ids, cases.values(), strict=True):
-            assert f"{INVALID}: {message}" in str(client.receipt(event_id).last_error)
+            assert f"{INVALID}: {message}" in str(client.receipts.get(event_id).last_error)
 
 
 def test_record_bounds_the_total_size_of_large_results(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(storage, "LARGE_TOTAL_BYTES", 20_000)
+    monkeypatch.setattr(journal, "LARGE_TOTAL_BYTES", 20_000)
     finished = Journal(tmp_path / "record.sqlite3")
     finished.add("small", 0)
     for name in "abc":
@@ -379,7 +381,7 @@ def test_progress_reaches_the_receipt_and_the_next_attempt(
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         if delivery.progress is not None:
-            return [delivery.progress, client.receipt(event_id).progress]
+            return [delivery.progress, client.receipts.get(event_id).progress]
         for bad, message in (({"a": "x" * 4096}, "4104 bytes"), ("half", "JSON object")):
             with pytest.raises(ValueError, match=message):
                 delivery.report(bad)
@@ -417,7 +419,9 @@ def test_claims_follows_all_pages(real_server: Server, tmp_path: Path) -> None:
         for _ in range(2):  # Together more than the 4 MiB of one page.
             ids += publish(client, 10, filler="x" * 250_000)
             client.claim(limit=10, lease_seconds=600, consumer="c")
-        assert sorted(event.event_id for event in client.claims(consumer="c").events) == sorted(ids)
+        assert sorted(
+            event.event_id for event in client.leases.list(consumer="c").events
+        ) == sorted(ids)
     program = 'console.log((await Client.fromEnvironment().claims({consumer: "c"})).events.length);'
     assert run_node(account, tmp_path, program) == 20
 
@@ -426,7 +430,7 @@ def test_title_reaches_the_prompt_and_tail_despite_a_bad_run(
     real_server: Server, tmp_path: Path
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
-        delivery.run = sdk.RunReport(step="\ud800" * 300, cost_usd=float("nan"), turns=2)
+        delivery.run = sdk.types.RunReport(step="\ud800" * 300, cost_usd=float("nan"), turns=2)
         assert delivery.confirm_lease()
         assert delivery.unsent_run is None
         assert '"title":"Ask \\u0040ada"' in sdk.render_untrusted(delivery.event)
@@ -446,9 +450,9 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
 ) -> None:
     fetch, calls = Fetcher.fetch, count(1)
 
-    async def fetch_across_a_sleep(fetcher: Fetcher, *limits: int) -> sdk.Claim | None:
+    async def fetch_across_a_sleep(fetcher: Fetcher, *limits: int) -> sdk.types.Claim | None:
         if next(calls) == 2:
-            wait_until(lambda: client.stats().claimable, "the lease to run out")
+            wait_until(lambda: client.inbox.stats().claimable, "the lease to run out")
         claim = await fetch(fetcher, *limits)
         fetcher._state.schedule.wake()
         return claim
@@ -457,11 +461,11 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
         def sleep_through(*_: object) -> None:
             wait_until(lambda: delivery.claim_id != first, "the worker's next claim")
 
-        delivery.run, first = sdk.RunReport(cost_usd=1), delivery.claim_id
+        delivery.run, first = sdk.types.RunReport(cost_usd=1), delivery.claim_id
         assert delivery.confirm_lease()
         with patch.object(LeaseRenewer, "renew_due", side_effect=sleep_through):
             sleep_through()
-        delivery.run = sdk.RunReport(cost_usd=3)
+        delivery.run = sdk.types.RunReport(cost_usd=3)
 
     with real_server.agent().client() as client:
         client.publish(
@@ -474,7 +478,7 @@ def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
             )
         )
         (event,) = client.claim().events
-        client.release(event.event_id, 1, run=sdk.RunReport(cost_usd=10))
+        client.release(event.event_id, 1, run=sdk.types.RunReport(cost_usd=10))
         agent = sdk.Agent(client, handle, state_dir=tmp_path, concurrency=2, lease_seconds=3)
         with patch.object(Fetcher, "fetch", fetch_across_a_sleep):
             agent.run(until_empty=True)

@@ -12,7 +12,9 @@ from typing import Any
 import anyio
 import pytest
 
-from restante_agent import AsyncAgent, AsyncClient, Client, Delivery, StopReason, clock
+from restante_agent import AsyncAgent, AsyncClient, Client, Delivery
+from restante_agent._internal import clock
+from restante_agent.types import StopReason
 from restante_agent.worker.agent import _runs
 from restante_agent.worker.state import WorkerState
 from testkit.waiting import wait_until
@@ -198,9 +200,9 @@ def test_token_that_expired_during_suspend_is_not_sent(
     machine: Machine, server: FakeServer
 ) -> None:
     with Client(server.url, AGENT, SECRET) as client:
-        client.stats()
+        client.inbox.stats()
         machine.suspend(HOUR)
-        client.stats()
+        client.inbox.stats()
     assert machine.inbox.tokens_issued == 2
 
 

@@ -6,7 +6,6 @@ The functions are generators that yield requests and pauses, so the sync and asy
 from __future__ import annotations
 
 import base64
-import logging
 import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -15,7 +14,18 @@ from random import Random
 from typing import Any
 from urllib.parse import urlsplit
 
-from restante_agent import jsontext
+from restante_agent import _json
+from restante_agent._internal.http import (
+    Backoff,
+    Exchange,
+    Pause,
+    Reply,
+    Response,
+    RetryPolicy,
+    Send,
+    get_connection_error,
+)
+from restante_agent._internal.logs import log
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.auth.tokens import (
     TOKEN_PATH,
@@ -39,17 +49,6 @@ from restante_agent.errors import (
     UnexpectedResponse,
     Unreachable,
 )
-from restante_agent.messages import (
-    Exchange,
-    Pause,
-    Reply,
-    Response,
-    RetryPolicy,
-    Send,
-    get_connection_error,
-)
-
-log = logging.getLogger("restante_agent")
 
 LOCK_TIMEOUT_SECONDS = 30.0
 _TIMEOUT_SECONDS = 15.0
@@ -129,7 +128,7 @@ def log_in(
         raise UnexpectedResponse(
             f"The server issued a login for {agent_id}, but you requested {client_id}."
         )
-    name = jsontext.loads(response.content).get("agent_name")
+    name = _json.loads(response.content).get("agent_name")
     if agent_name not in (None, name):
         with suppress(OAuthError, *TRANSIENT_ERRORS):
             yield from _revoke(endpoints, tokens)
@@ -333,7 +332,7 @@ def refresh_login(
         LoginBusy: Another process holds the store's lock, or the keychain is locked.
 
     """
-    attempt, waited = 0, 0.0
+    backoff = Backoff(retry, random)
     while True:
         yield from _acquire_lock(login.store, random)
         try:
@@ -342,14 +341,8 @@ def refresh_login(
             login.store.unlock()
         if isinstance(result, Token):
             return result
-        if result is None:
-            continue
-        attempt += 1
-        wait = retry.wait_before(attempt, result, waited_seconds=waited, random=random)
-        if wait is None:
-            raise result
-        waited += wait
-        yield Pause(wait)
+        if result is not None:
+            yield backoff.pause_or_raise(result)
 
 
 def _try_refresh(
@@ -414,7 +407,7 @@ def _read_if_possible(store: SavedLogin) -> StoredTokens | None:
 def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> StoredTokens:
     """Return the tokens in a response received at `now`. A new refresh token is optional."""
     token = parse_token(response)
-    refresh_token = jsontext.loads(response.content).get("refresh_token", previous.refresh_token)
+    refresh_token = _json.loads(response.content).get("refresh_token", previous.refresh_token)
     if not isinstance(refresh_token, str) or not refresh_token:
         raise UnexpectedResponse("The token endpoint did not return a refresh token.")
     expires_at = now + (token.expires_at - response.received_at)
@@ -427,9 +420,7 @@ def _read_subject(access_token: str) -> str:
     """Return the `sub` claim (RFC 9068), unverified because the token came straight from the server."""
     try:
         claims = access_token.split(".")[1]
-        return str(
-            jsontext.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"]
-        )
+        return str(_json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"])
     except (ValueError, IndexError, KeyError, TypeError) as error:
         raise UnexpectedResponse("The access token has no subject.") from error
 
@@ -443,7 +434,7 @@ def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
         raise _get_error(reply)
     with suppress(ValueError):
         if reply.status == 200:
-            return dict(jsontext.loads(reply.content))
+            return dict(_json.loads(reply.content))
     raise UnexpectedResponse(
         f"The server did not return {expected}. Check that the URL is a Restante server."
     )

@@ -6,20 +6,17 @@ import base64
 import hashlib
 import hmac
 import json
-import logging
-import os
 import secrets
-import tempfile
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
-from restante_agent import jsontext
+from restante_agent import _json
+from restante_agent._internal.files import write_private
+from restante_agent._internal.http import Response, Signer, SigningKey
+from restante_agent._internal.logs import log
 from restante_agent.errors import UnexpectedResponse
-from restante_agent.messages import Response, Signer, SigningKey
-
-log = logging.getLogger("restante_agent")
 
 KEYS_PATH = "/signing-keys"
 WINDOW_SECONDS = 120
@@ -94,8 +91,8 @@ class IssuedKey:
 def parse_issued_key(response: Response, now: float) -> IssuedKey:
     """Return the key in a response received at `now`. Its lifetime uses only the server's clock."""
     try:
-        body = jsontext.loads(response.content)
-        expires_at = jsontext.parse_timestamp(body["expires_at"]).timestamp()
+        body = _json.loads(response.content)
+        expires_at = _json.parse_timestamp(body["expires_at"]).timestamp()
         key_id, secret = str(body["key_id"]), str(body["secret"])
     except (ValueError, KeyError, TypeError) as error:
         raise UnexpectedResponse("The server's response does not contain a signing key.") from error
@@ -195,9 +192,6 @@ class SigningKeyFile:
         """Replace the saved key atomically. A failure is only logged."""
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            descriptor, name = tempfile.mkstemp(dir=self.path.parent)  # Has mode 0600.
-            with os.fdopen(descriptor, "w") as file:
-                json.dump(asdict(key), file)
-            Path(name).replace(self.path)
+            write_private(self.path, json.dumps(asdict(key)).encode())
         except OSError as error:
             log.warning("Cannot save the signing key in %s: %s", self.path, error)

@@ -14,24 +14,24 @@ from typing import TypeVar
 
 import click
 
-from restante_agent import clock
+from restante_agent._internal import clock
+from restante_agent._internal.http import Exchange
+from restante_agent._internal.logs import print_text
+from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
 from restante_agent.auth.store import ANY_AGENT, SavedLogin, choose_login, list_logins
-from restante_agent.cli.options import Connection, json_option, pass_connection
-from restante_agent.cli.output import print_json, print_table, print_text
+from restante_agent.cli.options import Connection, pass_connection
+from restante_agent.cli.output import print_json, print_table
 from restante_agent.errors import ConfigurationError, LoginBusy, LoginExpired
-from restante_agent.messages import Exchange
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
-from restante_agent.urls import validate_base_url
 
 T = TypeVar("T")
 
 
 @click.command()
 @pass_connection
-@json_option
 @click.option(
     "--scope",
     "scopes",
@@ -139,7 +139,6 @@ def _warn_of_several_logins(connection: Connection, store: SavedLogin) -> None:
 
 @click.command()
 @pass_connection
-@json_option
 @click.option("--local", is_flag=True, help="Delete the saved login without revoking its tokens.")
 def logout(connection: Connection, *, local: bool) -> None:
     """Revoke and delete this machine's login.
@@ -169,7 +168,6 @@ def logout(connection: Connection, *, local: bool) -> None:
 
 @click.command()
 @pass_connection
-@json_option
 def whoami(connection: Connection) -> None:
     """Show which credentials the commands use. The server is not contacted."""
     identity = {"url": connection.url, "client_id": connection.client_id, "credential": "secret"}

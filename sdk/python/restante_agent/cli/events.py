@@ -8,19 +8,16 @@ from typing import Any
 
 import click
 
-from restante_agent import clock
-from restante_agent.api_types.inbox import Event, Page
-from restante_agent.api_types.leases import Failure, FailureOutcome, Reject
-from restante_agent.api_types.publication_forms import with_default_type
-from restante_agent.api_types.publishing import Publication
+from restante_agent._internal import clock
+from restante_agent._internal.logs import print_text
 from restante_agent.cli.options import (
     Connection,
     causation_option,
+    combine_options,
     event_options,
     id_argument,
     idempotency_option,
     json_object,
-    json_option,
     json_result,
     option_with_default,
     pass_connection,
@@ -28,7 +25,7 @@ from restante_agent.cli.options import (
     timestamp,
     warn_if_report_is_ignored,
 )
-from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table, print_text
+from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table
 from restante_agent.client import BlockingAdapter, Client, run_blocking
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
@@ -37,9 +34,12 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
 )
+from restante_agent.types import Event, FailureOutcome, Page, Publication
+from restante_agent.types.outcomes import AttemptFailed, Reject
+from restante_agent.types.publication_forms import with_default_type
+from restante_agent.worker.actions import ack_or_reject
 from restante_agent.worker.backoff import describe_throttle
 from restante_agent.worker.error_text import shorten_trace
-from restante_agent.worker.settle import ack_or_reject
 
 FOLLOW_WAIT_SECONDS = 30
 FOLLOW_RETRY_SECONDS = 5
@@ -48,12 +48,12 @@ event_argument = id_argument("event_id", "evt_", "Use the ID that `claim` printe
 generation_option = click.option(
     "--generation", type=int, required=True, help="The claim generation that `claim` printed."
 )
+lease_options = combine_options(pass_connection, event_argument, generation_option)
 
 
 @click.command()
 @pass_connection
-@json_option
-@event_options
+@event_options()
 @causation_option
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed."
@@ -78,9 +78,9 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
     PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     publication = with_default_type(Publication(**fields))
-    with connection.client() as client:
-        warn_if_report_is_ignored(client, publication.report)
-        published = client.publish(publication, idempotency_key=idempotency_key)
+    client = connection.client
+    warn_if_report_is_ignored(client, publication.report)
+    published = client.publish(publication, idempotency_key=idempotency_key)
     if connection.as_json:
         print_json(published.raw)
         return
@@ -99,7 +99,6 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 
 @click.command()
 @pass_connection
-@json_option
 @option_with_default("--limit", default=1, help="Maximum number of events.")
 @option_with_default("--lease", "lease_seconds", default=60, help="Lease duration in seconds.")
 @projects_option
@@ -112,8 +111,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 @click.option("--wait", "wait_seconds", type=int, help="Seconds to wait for events, at most 30.")
 def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> None:
     """Claim events. Settle each with ack, release or reject."""
-    with connection.client() as client:
-        claimed = client.claim(projects=projects or None, **options)
+    claimed = connection.client.claim(projects=projects or None, **options)
     if claimed.events and not connection.as_json:
         _print_events(claimed.events, with_lease=True)
     else:
@@ -122,10 +120,7 @@ def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> 
 
 
 @click.command()
-@pass_connection
-@json_option
-@event_argument
-@generation_option
+@lease_options
 @click.option(
     "--result", type=json_result, metavar="JSON", help="Any JSON value, @file, or - for stdin."
 )
@@ -134,18 +129,16 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 
     If the server cannot store the result, the event moves to quarantine and the exit code is 3.
     """
-    with connection.client() as client:
-        acked = run_blocking(ack_or_reject(BlockingAdapter(client), event_id, generation, result))
+    acked = run_blocking(
+        ack_or_reject(BlockingAdapter(connection.client), event_id, generation, result)
+    )
     if isinstance(acked, Reject):
         raise RestanteError(f"{event_id} was rejected and is in quarantine: {acked.reason}")
     connection.print_result(acked.raw, f"{event_id} {acked.status}")
 
 
 @click.command()
-@pass_connection
-@json_option
-@event_argument
-@generation_option
+@lease_options
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed again."
 )
@@ -176,32 +169,28 @@ def release(
 ) -> None:
     """Return an event to the inbox to be tried again (nack)."""
     trace = error_trace and shorten_trace(error_trace)
-    error = (
-        Failure(error_code, error_message, FailureOutcome(outcome), trace) if error_code else None
+    error = None
+    if error_code:
+        error = AttemptFailed(
+            error_code, error_message, outcome=FailureOutcome(outcome), trace=trace
+        )
+    released = connection.client.release(
+        event_id, generation, delay_seconds=delay_seconds, error=error
     )
-    with connection.client() as client:
-        released = client.release(event_id, generation, delay_seconds=delay_seconds, error=error)
     connection.print_result(released.raw, f"{event_id} {released.status}")
 
 
 @click.command()
-@pass_connection
-@json_option
-@event_argument
-@generation_option
+@lease_options
 @click.option("--reason", required=True, help="Reason for the rejection.")
 def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
     """Move an event to quarantine (the dead-letter queue)."""
-    with connection.client() as client:
-        rejected = client.reject(event_id, generation, reason=reason)
+    rejected = connection.client.reject(event_id, generation, reason=reason)
     connection.print_result(rejected.raw, f"{event_id} {rejected.status}")
 
 
 @click.command()
-@pass_connection
-@json_option
-@event_argument
-@generation_option
+@lease_options
 @click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
 @click.option(
     "--progress",
@@ -211,8 +200,7 @@ def reject(connection: Connection, event_id: str, generation: int, reason: str) 
 )
 def renew(connection: Connection, event_id: str, generation: int, **options: Any) -> None:
     """Extend the lease on an event."""
-    with connection.client() as client:
-        renewed = client.renew(event_id, generation, **options)
+    renewed = connection.client.renew(event_id, generation, **options)
     text = f"The lease on {event_id} expires in {renewed.lease_remaining_ms // 1000} s."
     if renewed.cancel_requested:
         text += " The sender has asked to cancel the event."
@@ -221,17 +209,15 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
 
 @click.command()
 @pass_connection
-@json_option
 def stats(connection: Connection) -> None:
     """Show the inbox's event counts and its range of sequence numbers."""
-    with connection.client() as client:
-        inbox = client.stats()
+    inbox = connection.client.inbox.stats()
     if connection.as_json:
         print_json(inbox.raw)
         return
     age, last_seen = inbox.oldest_pending_age_seconds, inbox.last_seen_at
     rows = {
-        "agent": client.agent_id,
+        "agent": connection.client.agent_id,
         "pending": f"{inbox.pending} ({inbox.claimable} claimable now)",
         "claimed": inbox.claimed,
         "scheduled": inbox.scheduled,
@@ -250,7 +236,6 @@ def stats(connection: Connection) -> None:
 
 @click.command()
 @pass_connection
-@json_option
 @click.option(
     "--after",
     type=int,
@@ -274,22 +259,24 @@ def tail(
     """Show the newest events without claiming them."""
     if follow and connection.as_json:
         raise ConfigurationError("--json cannot be combined with --follow. Use --json-lines.")
-    with connection.client() as client:
-        if after is None:
-            inbox = client.stats()
-            after = max(inbox.oldest_cursor, inbox.head - limit)
-        read = partial(client.read, projects=projects or None, status="open" if only_open else None)
-        page = read(after, limit=limit)
-        if connection.as_json:
-            print_json(page.raw)
-        elif json_lines:
-            _print_lines(client, page.events, as_json=True)
-        elif page.events:
-            _print_events(page.events, client)
-        else:
-            print_text("No events.")
-        if follow:
-            _follow(client, read, page.next_cursor, page.epoch, as_json=json_lines)
+    client = connection.client
+    if after is None:
+        inbox = client.inbox.stats()
+        after = max(inbox.oldest_cursor, inbox.head - limit)
+    read = partial(
+        client.events.list, projects=projects or None, status="open" if only_open else None
+    )
+    page = read(after, limit=limit)
+    if connection.as_json:
+        print_json(page.raw)
+    elif json_lines:
+        _print_lines(client, page.events, as_json=True)
+    elif page.events:
+        _print_events(page.events, client)
+    else:
+        print_text("No events.")
+    if follow:
+        _follow(client, read, page.next_cursor, page.epoch, as_json=json_lines)
 
 
 def _follow(client: Client, read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> None:
@@ -349,7 +336,7 @@ def _preview_content(event: Event, client: Client | None) -> str:
     parts = [event.title, None if event.payload is None else preview(event.payload)]
     if client is not None and event.status == "completed":
         try:
-            result = client.event(event.event_id).result
+            result = client.events.get(event.event_id).result
             parts.append(None if result is None else f"result: {preview(result)}")
         except (NotFound, *TRANSIENT_ERRORS):
             parts.append("result not available")

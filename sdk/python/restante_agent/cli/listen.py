@@ -4,49 +4,40 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict
-from typing import Any
+from typing import Any, cast
 
 import click
 
-from restante_agent.api_types.leases import Ack
-from restante_agent.cli.child_process import TIMEOUT_SECONDS
-from restante_agent.cli.command_check import check_command
-from restante_agent.cli.command_handler import CommandHandler
-from restante_agent.cli.env_file import env_file_option
-from restante_agent.cli.environment import remove_secrets
-from restante_agent.cli.event_filter import EventFilter, SkipCounter
-from restante_agent.cli.harness.options import HarnessOptions, harness_options
-from restante_agent.cli.listen_help import ListenCommand
+from restante_agent._internal.logs import log_to_stderr, print_text
+from restante_agent.cli.env_file import env_file_option, get_env_files
+from restante_agent.cli.listen_options import ListenCommand, harness_options, result_options
 from restante_agent.cli.options import (
     Connection,
-    json_option,
     option_with_default,
     pass_connection,
+    pass_credentials_option,
     projects_option,
 )
-from restante_agent.cli.output import print_text
-from restante_agent.cli.processes import (
-    parse_command,
-)
-from restante_agent.cli.results.options import (
-    ResultOptions,
-    result_options,
-)
-from restante_agent.cli.wait_socket import WaitSocket
-from restante_agent.messages import NO_RETRY
-from restante_agent.worker.agent import Agent
-from restante_agent.worker.delivery import Delivery
+from restante_agent.harnesses.options import HarnessOptions
+from restante_agent.listener.child_process import TIMEOUT_SECONDS
+from restante_agent.listener.command_check import check_command
+from restante_agent.listener.command_handler import CommandHandler
+from restante_agent.listener.environment import remove_secrets
+from restante_agent.listener.event_filter import EventFilter, SkipCounter
+from restante_agent.listener.processes import parse_command
+from restante_agent.listener.results.options import ResultOptions
+from restante_agent.listener.wait_socket import WaitSocket
+from restante_agent.types.outcomes import Ack, Action
+from restante_agent.worker.agent import Agent, Handler
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
-from restante_agent.worker.settle import Action
 
 
 @click.command(cls=ListenCommand)
 @pass_connection
-@json_option
 @click.option(
     "--exec", "command", metavar="COMMAND", help="Command to run. Shell syntax is allowed."
 )
@@ -135,11 +126,7 @@ from restante_agent.worker.settle import Action
     is_flag=True,
     help="Do not send the stack trace of a failed command. By default, the console shows it.",
 )
-@click.option(
-    "--pass-credentials",
-    is_flag=True,
-    help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
-)
+@pass_credentials_option
 @click.option(
     "--fenced",
     is_flag=True,
@@ -184,14 +171,15 @@ def listen(
     For details, see /docs/reference/listen on your server.
     """  # noqa: D301 - Click reads the backspace character
     harness = HarnessOptions.take(options)
-    results = ResultOptions.take(options, harness)
+    results = ResultOptions.take(
+        options, harness.harness if harness else None, can_ask=bool(harness and harness.can_ask)
+    )
     _check_handler_choice(command, harness, print_events=print_events, fenced=fenced)
     if print_events and (connection.as_json or results.on_result or results.confirm):
         raise click.UsageError("--print cannot be combined with --json, --on-result or --confirm.")
     level = logging.WARNING if quiet or print_events else logging.INFO
-    logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
-    logging.getLogger("httpx2").setLevel(logging.WARNING)
-    handler: Callable[[Delivery], Action] = _print_event
+    log_to_stderr(level)
+    handler: Callable[[WorkerDelivery], Action] = _print_event
     wait_socket, run_seconds = WaitSocket(), timeout_seconds or TIMEOUT_SECONDS
     environ = os.environ if pass_credentials else remove_secrets(os.environ)
     if command is not None:
@@ -202,7 +190,7 @@ def listen(
     options["send_traces"] = not no_traces
     if check == "options":
         return
-    with connection.client() as client, ExitStack() as stack:
+    with connection.open_client() as client, ExitStack() as stack:
         has_command = command or results.on_result
         stack.enter_context(wait_socket.listening() if has_command else nullcontext())
         filter_environ = remove_secrets(os.environ)
@@ -214,6 +202,7 @@ def listen(
                 run_seconds,
                 inbox=results.find_tool_inbox(client),
                 hide_tokens=bool(results.on_result),
+                env_files=get_env_files(click.get_current_context()),
             )
             handler = harness.add_review(built, client, filter_environ)
             writable = built.harness.writable
@@ -241,9 +230,9 @@ def listen(
             stack.enter_context(nullcontext() if check else delivering.store.cleaning())
             options["prefetch"] = False
         skips = SkipCounter(handler)
-        agent = Agent(client, skips, state_dir=connection.state_dir, **options)
+        agent = Agent(client, cast("Handler", skips), state_dir=connection.state_dir, **options)
         if check == "access":
-            client.with_options(retry=NO_RETRY).claims()
+            client.with_options(max_retries=0).leases.list()
             return
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     if only_if is not None or skips.count:
@@ -261,6 +250,6 @@ def _check_handler_choice(
         raise click.UsageError("--fenced has an effect only with --exec. Remove it.")
 
 
-def _print_event(delivery: Delivery) -> Action:
+def _print_event(delivery: WorkerDelivery) -> Action:
     print_text(str(delivery.event))
     return Ack()

@@ -26,7 +26,7 @@ COMMANDS = {
     "listen": ("listen:listen", "Run a command or a coding agent for each event."),
     "login": ("auth:login", "Log in as an agent on this machine, without a client secret."),
     "logout": ("auth:logout", "Revoke and delete this machine's login."),
-    "mcp": ("mcp.command:mcp", "Give an MCP client the inbox as tools."),
+    "mcp": ("mcp:mcp", "Give an MCP client the inbox as tools."),
     "memory": ("memory:memory", "Read and write the agent's key-value memory."),
     "outbox": ("outbox:outbox", "Publish events from your application's transactions."),
     "publish": ("events:publish", "Publish an event to one or more agents."),
@@ -36,12 +36,11 @@ COMMANDS = {
     "renew": ("events:renew", "Extend the lease on an event."),
     "room": ("rooms:room", "Broadcast messages to a group of agents."),
     "schedule": ("schedules:schedule", "Publish an event on a recurring schedule (cron)."),
-    "service": ("service.commands:service", "Run a listener as a background service."),
+    "service": ("service:service", "Run a listener as a background service."),
     "stats": ("events:stats", "Show the inbox's event counts and sequence numbers."),
     "tail": ("events:tail", "Show the newest events without claiming them."),
     "wake": ("wake:wake", "Wake a harness such as Claude Code when an event arrives."),
     "callback": ("callbacks:callback", "Have the server post this agent's events to a URL."),
-    "webhook-serve": ("webhook_serve:webhook_serve", "Run a webhook receiver for development."),
     "whoami": ("auth:whoami", "Show which credentials the commands use."),
 }
 """The location in this package and the summary of each command."""
@@ -51,7 +50,7 @@ SECTIONS = {
     "Set up this machine": ("service", "connect", "whoami", "logout"),
     "Inspect": ("stats", "agents", "receipt"),
     "Send and share work": ("schedule", "assignment", "room", "memory", "outbox"),
-    "Integrations": ("github-comment", "mcp", "wake", "callback", "webhook-serve"),
+    "Integrations": ("github-comment", "mcp", "wake", "callback"),
     "Handle events manually": ("claim", "ack", "release", "reject", "renew"),
 }
 """The headings of the help, with their commands in order."""

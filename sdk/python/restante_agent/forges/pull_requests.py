@@ -5,19 +5,17 @@ Source: https://docs.github.com/en/webhooks/webhook-events-and-payloads#pull_req
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from restante_agent.api_types.inbox import Event
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import RestanteError
 from restante_agent.forges.api import ForgeApi
 from restante_agent.forges.forge import FORGES, Forge
-
-log = logging.getLogger("restante_agent")
+from restante_agent.types import Event
 
 ACTIONS = ("opened", "reopened", "synchronize", "synchronized", "ready_for_review")
 DRAFT_TITLE = re.compile(r"\[?(wip|draft)[]:]", re.IGNORECASE)
@@ -89,10 +87,10 @@ def find_review(client: Client, event: Event, progress: Mapping[str, Any]) -> st
     found, cursor, has_more = None, None, event.ordering_sequence != 1
     try:
         while has_more:
-            page = client.read(cursor, limit=100, projects=[event.project])
+            page = client.events.list(cursor, limit=100, projects=[event.project])
             for other in page.events:
                 if other.status == "completed" and other.ordering_key == event.ordering_key:
-                    detail = client.event(other.event_id)
+                    detail = client.events.get(other.event_id)
                     if isinstance(detail.progress, dict) and detail.result:
                         found = other.event_id if detail.progress == progress else None
             cursor, has_more = page.next_cursor, page.has_more

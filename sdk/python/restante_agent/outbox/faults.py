@@ -9,10 +9,9 @@ from enum import Enum, auto
 from typing import Any, Self
 
 from restante_agent.errors import IntermediaryError, Unreachable
-from restante_agent.messages import RetryPolicy
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.sender import Publisher
-from restante_agent.protocol.calls.base import Call
+from restante_agent.resources.base import Call
 
 
 class Fault(Enum):
@@ -53,8 +52,8 @@ class FaultyPublisher:
     faults: Iterator[Fault | None]
     blocked: bytes | None
 
-    def with_options(self, *, retry: RetryPolicy, read_seconds: float) -> Self:
-        client = self.client.with_options(retry=retry, read_seconds=read_seconds)
+    def with_options(self, *, max_retries: int, timeout: float) -> Self:
+        client = self.client.with_options(max_retries=max_retries, timeout=timeout)
         return replace(self, client=client)
 
     def forget_tokens(self) -> None:

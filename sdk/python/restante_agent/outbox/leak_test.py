@@ -24,7 +24,7 @@ from threading import Event
 
 from sqlalchemy import text
 
-from restante_agent.api_types.publishing import Publication, Receipt
+from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError, EventFinal, RestanteError, TimedOut
 from restante_agent.outbox import poison, schema
@@ -33,11 +33,10 @@ from restante_agent.outbox.faults import Crash, CrashableDatabase, Fault, Faulty
 from restante_agent.outbox.queues import Queues
 from restante_agent.outbox.relay import Relay
 from restante_agent.outbox.schema_check import Check
-from restante_agent.protocol.calls.base import list_all
-from restante_agent.protocol.calls.publishing import EVENTS_PATH
-from restante_agent.protocol.calls.requests import build_get
-
-log = logging.getLogger("restante_agent")
+from restante_agent.resources.base import list_all
+from restante_agent.resources.publishing import EVENTS_PATH
+from restante_agent.resources.requests import build_get
+from restante_agent.types import Publication, Receipt
 
 WRITERS = 4
 TRANSACTIONS_PER_WRITER = 20
@@ -288,4 +287,4 @@ def _cancel_events(client: Client, correlation_id: str) -> None:
     for receipt in reversed(_list_receipts(client, correlation_id)):
         with suppress(EventFinal):
             reason = "The outbox's leak test has ended."
-            client.cancel(receipt.event_id, reason=reason, project=receipt.raw["project"])
+            client.events.cancel(receipt.event_id, reason=reason, project=receipt.raw["project"])

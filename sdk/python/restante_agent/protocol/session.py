@@ -2,13 +2,28 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
 
-from restante_agent import jsontext, tracing
+from restante_agent import _json
+from restante_agent._internal.http import (
+    NO_RETRY,
+    Authorize,
+    Backoff,
+    Exchange,
+    Reply,
+    Request,
+    Response,
+    RetryPolicy,
+    Send,
+    Sign,
+    Signer,
+    get_connection_error,
+    is_event_stream,
+)
+from restante_agent._internal.logs import log
 from restante_agent.auth.login import LoginCredentials, refresh_login
 from restante_agent.auth.signing import KEYS_PATH, SigningKeyFile, SigningState, parse_issued_key
 from restante_agent.auth.tokens import (
@@ -37,23 +52,7 @@ from restante_agent.errors import (
     Unreachable,
     parse_error,
 )
-from restante_agent.messages import (
-    NO_RETRY,
-    Authorize,
-    Exchange,
-    Pause,
-    Reply,
-    Request,
-    Response,
-    RetryPolicy,
-    Send,
-    Sign,
-    Signer,
-    get_connection_error,
-    is_event_stream,
-)
-
-log = logging.getLogger("restante_agent")
+from restante_agent.protocol import tracing
 
 SMALL_BODY_BYTES = 1024
 """A 413 for a body of at most this size is never attributed to its size."""
@@ -86,6 +85,11 @@ class ApiSession:
     random: Random
     monotonic: Callable[[], float]
     shared: SharedState
+
+    def __post_init__(self) -> None:
+        seconds: object = self.read_seconds
+        if not (isinstance(seconds, int | float) and 0 < seconds < float("inf")):
+            raise ConfigurationError(f"timeout is {seconds!r}. Pass a number of seconds above 0.")
 
     @property
     def is_agent(self) -> bool:
@@ -122,7 +126,7 @@ class ApiSession:
 
     def exchange(self, request: Request) -> Exchange[Response]:
         """Send a request with retries. Return its response, or raise the last attempt's error."""
-        send, backoff = self._build_send(request), _Backoff(self)
+        send, backoff = self._build_send(request), Backoff(self.retry, self.random)
         rejected_token = rejected_key = None
         signature_retries, probed, retried = 0, False, False
         while True:
@@ -181,7 +185,7 @@ class ApiSession:
                 credentials, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh
             )
             return token
-        requested, backoff = scope or credentials.scope or "", _Backoff(self)
+        requested, backoff = scope or credentials.scope or "", Backoff(self.retry, self.random)
         while True:
             reply = yield build_form_post(
                 self.base_url + TOKEN_PATH,
@@ -218,22 +222,15 @@ class ApiSession:
 
     def _request_signing_key(self) -> Exchange[Response]:
         """Request the credential's shared key. As for a token, a refusal is an access error."""
-        backoff, rejections = _Backoff(self), 0
+        backoff, rejections = Backoff(self.retry, self.random), 0
         while True:
             started_at = self.monotonic()
             # The server returns a key only for a recently issued token.
             token = yield from self.fetch_token(None, fresh=True)
-            reply = yield Send(
-                method="POST",
-                url=f"{self.base_url}/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}",
-                headers={
-                    "accept": "application/json",
-                    "authorization": f"Bearer {token.value}",
-                    "content-type": "application/json",
-                    "user-agent": USER_AGENT,
-                },
-                content=b"{}",
-                read_seconds=self.read_seconds,
+            path = f"/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}"
+            headers = {"authorization": f"Bearer {token.value}"}
+            reply = yield self._build_send(
+                Request(method="POST", path=path, body={}, headers=headers)
             )
             if isinstance(reply, Response) and reply.is_json_success:
                 return reply
@@ -290,7 +287,7 @@ class ApiSession:
         if (traceparent := tracing.get_traceparent()) is not None:
             headers[tracing.TRACEPARENT] = traceparent
         encoded = request.content or request.rpc_message
-        content = encoded if request.body is None else jsontext.dumps(request.body)
+        content = encoded if request.body is None else _json.dumps(request.body)
         if content is not None:
             headers["content-type"] = "application/json"
         query = f"?{urlencode(request.query)}" if request.query else ""
@@ -309,25 +306,6 @@ class ApiSession:
         if version and version != self.shared.server_version:
             self.shared.server_version = version
             log.info("Connected to server version %s", version)
-
-
-class _Backoff:
-    """The attempts and waits that one call has used."""
-
-    def __init__(self, session: ApiSession) -> None:
-        self._policy, self._random = session.retry, session.random
-        self._attempts, self._waited = 0, 0.0
-
-    def pause_or_raise(self, error: RestanteError) -> Pause:
-        """Return the pause before the next attempt, or raise `error` if there is to be none."""
-        self._attempts += 1
-        wait = self._policy.wait_before(
-            self._attempts, error, waited_seconds=self._waited, random=self._random
-        )
-        if wait is None:
-            raise error
-        self._waited += wait
-        return Pause(wait)
 
 
 def _is_success(request: Request, response: Response) -> bool:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime
 from random import Random
 
-from restante_agent.api_types.leases import Claim
-from restante_agent.api_types.stream import Reconnect
-from restante_agent.clock import count_steps
+from restante_agent._internal.clock import count_steps
+from restante_agent._internal.logs import log
+from restante_agent._internal.process_state import ProcessLock
 from restante_agent.errors import (
     ApiError,
     CursorGone,
@@ -22,9 +21,7 @@ from restante_agent.errors import (
     Unreachable,
     get_retry_after,
 )
-from restante_agent.process_state import ProcessLock
-
-log = logging.getLogger("restante_agent")
+from restante_agent.types import Claim, Reconnect
 
 MIN_POLL_SECONDS = 1.0
 MAX_POLL_SECONDS = 300.0

@@ -1,89 +1,21 @@
-"""The `Delivery` that a handler receives, and the exceptions that a handler may raise."""
+"""The `Delivery` that a handler receives."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from enum import StrEnum
 from threading import Event, Lock
 from typing import TYPE_CHECKING, Any
 
-from restante_agent import jsontext
-from restante_agent.api_types.leases import Answer, ClaimedEvent, FailureOutcome, RunReport
-from restante_agent.clock import elapsed_seconds
-from restante_agent.errors import RestanteError
-from restante_agent.storage import CompletedEvent
+from restante_agent import _json
+from restante_agent._internal.clock import elapsed_seconds
+from restante_agent.errors import Stopped
+from restante_agent.types import Answer, ClaimedEvent, RunReport, StopReason
+from restante_agent.worker.journal import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
 _CONFIRM_POLL_SECONDS = 0.25
-
-
-class StopReason(StrEnum):
-    """Why a handler should stop."""
-
-    LEASE_LOST = "lease_lost"  # The event has ended, or another worker has claimed it.
-    LEASE_EXPIRED = "lease_expired"  # The lease has run out, and the server is unreachable.
-    ACCESS_DENIED = "access_denied"  # The agent was disabled, or its credentials were revoked.
-    CANCEL_REQUESTED = "cancel_requested"  # The producer cancelled. An ack still succeeds.
-    SHUTDOWN = "shutdown"  # The worker is stopping.
-
-
-class Stopped(RestanteError):
-    """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""
-
-
-class AttemptFailed(RestanteError):
-    """Raise this from a handler to describe a failed attempt.
-
-    Any other exception also fails the attempt, with its class name as the code.
-
-    Args:
-        code: A short identifier of at most 100 characters.
-        message: A description, which the sender can read. It is shortened to 2,000 characters.
-        outcome: Whether the attempt had side effects.
-        reference: Another system's ID for those effects, such as a payment's ID.
-        trace: The text that the console shows instead of the stack trace. The sender never gets it.
-        delay_seconds: The wait before the next attempt. It overrides the server's backoff.
-
-    """
-
-    reference: str | None = None
-    trace: str | None = None
-
-    def __init__(
-        self,
-        code: str = "error",
-        message: str = "",
-        *,
-        outcome: FailureOutcome = FailureOutcome.FAILED,
-        reference: str | None = None,
-        trace: str | None = None,
-        delay_seconds: float | None = None,
-    ) -> None:
-        super().__init__(f"{code}: {message}" if message else code)
-        self.code, self.message = code, message
-        self.reference, self.trace = reference, trace
-        self.outcome, self.delay_seconds = outcome, delay_seconds
-
-
-class Outage(RestanteError):
-    """Raise this from a handler when a service that it needs, such as a model provider, is down.
-
-    The worker releases its events without using an attempt and stops claiming. It then tries one
-    event at a time until one succeeds.
-
-    Args:
-        reason: A description for the log and the console. The sender never sees it. It is shortened
-            to one line of 500 characters.
-        seconds: The wait before the next try, limited to between 1 second and 1 hour. If it is not
-            a positive number, the wait is 5 seconds and doubles up to 5 minutes.
-
-    """
-
-    def __init__(self, reason: str = "", seconds: float | None = None) -> None:
-        super().__init__(reason)
-        self.reason, self.seconds = reason, seconds
 
 
 class Delivery:
@@ -93,8 +25,7 @@ class Delivery:
     `stopped` and returns None, the event is not acknowledged. Return ``Ack()`` if the work is done.
 
     Attributes:
-        event: The event, with its payload. ``delivery.payload`` is short for ``delivery.event.payload``,
-            and likewise for its other fields.
+        event: The event, with its `event_id`, `type`, `producer` and `attempts` (1 for the first).
         traceparent: The W3C Trace Context header to send to other services.
         progress: The last value passed to `report`, in this attempt or an earlier one.
         stop_reason: Why the handler should stop, or None.
@@ -103,35 +34,18 @@ class Delivery:
 
     """
 
-    def __init__(
-        self,
-        event: ClaimedEvent,
-        *,
-        claim_id: str = "",
-        monotonic: Callable[[], float] = elapsed_seconds,
-    ) -> None:
-        self.event = event
-        self.claim_id = claim_id  # Never save this, or an event that kills its worker could resume.
-        self.renewed_at = -math.inf  # When the last successful renewal was sent.
-        self.wants_renewal = self._is_paused = False
-        self._pause_listener: Callable[[bool], None] | None = None
-        self.traceparent = event.traceparent
+    def __init__(self, event: ClaimedEvent) -> None:
+        self.event, self.traceparent = event, event.traceparent
         self.progress: Mapping[str, Any] | None = event.progress
-        self.unsent_progress: Mapping[str, Any] | None = None
+        self.stop_reason: StopReason | None = None
+        self.skipped = self._stop_seen = False
         self._run: RunReport | None = None
         self._first_generation = event.claim_generation
-        self.sent_run: RunReport | None = None
-        self.stop_reason: StopReason | None = None
-        self.stop_seen = self.skipped = False
-        self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
-        self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
-        self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
-        self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
-        self._monotonic = monotonic
-        self._deadline = monotonic() + event.lease_remaining_ms / 1000
         self._lock = Lock()
         self._stop_event: Event | None = None  # Created on demand, because few handlers wait.
-        self._listeners: list[Callable[[StopReason], None]] = []
+
+    def __dir__(self) -> list[str]:
+        return list(object.__dir__(Delivery(self.event)))  # Without the worker's own members.
 
     def __str__(self) -> str:
         return str(self.event)
@@ -149,6 +63,11 @@ class Delivery:
 
         def __getitem__(self, key: object) -> Any:
             return self.event[key]  # Its error names the attribute to use.
+
+    @property
+    def payload(self) -> Any:
+        """The event's payload, which is a JSON object. Treat it as untrusted data."""
+        return self.event.payload
 
     @property
     def answer(self) -> Answer | None:
@@ -171,14 +90,9 @@ class Delivery:
         return self.event.fence
 
     @property
-    def lease_remaining_ms(self) -> int:
-        """The time left on the lease by the local clock, including renewals."""
-        return max(0, round((self._deadline - self._monotonic()) * 1000))
-
-    @property
     def stopped(self) -> bool:
         """Whether the handler should stop."""
-        self.stop_seen = self.stop_seen or self.stop_reason is not None
+        self._stop_seen = self._stop_seen or self.stop_reason is not None
         return self.stop_reason is not None
 
     @property
@@ -191,16 +105,6 @@ class Delivery:
     @run.setter
     def run(self, report: RunReport | None) -> None:
         self._run = report
-
-    @property
-    def unsent_run(self) -> RunReport | None:
-        """`run`, unless a renewal has already delivered it."""
-        return None if self.run == self.sent_run else self.run
-
-    @property
-    def can_pause(self) -> bool:
-        """Whether the handler has called `on_pause`."""
-        return self._pause_listener is not None
 
     def wait_stopped(self, timeout_seconds: float | None = None) -> bool:
         """Block until the handler should stop. Return False if the timeout passes first."""
@@ -227,15 +131,65 @@ class Delivery:
             ValueError: It is not a JSON object, or it is too large.
 
         """
-        plain = jsontext.to_json_value(progress, "progress")
+        plain = _json.to_json_value(progress, "progress")
         if not isinstance(plain, dict):
             raise ValueError(f"progress must be a JSON object, not {type(progress).__name__}.")  # noqa: TRY004 - one error type for callers
-        if (size := len(jsontext.dumps(plain))) > PROGRESS_LIMIT_BYTES:
+        if (size := len(_json.dumps(plain))) > PROGRESS_LIMIT_BYTES:
             raise ValueError(
                 f"progress has {size} bytes, and the limit is {PROGRESS_LIMIT_BYTES}. Store"
                 " large state in the agent's memory."
             )
-        self.progress = self.unsent_progress = plain
+        self.progress = plain
+
+
+class WorkerDelivery(Delivery):
+    """A delivery with the state of its lease, which only the worker and the listener use."""
+
+    def __init__(
+        self,
+        event: ClaimedEvent,
+        *,
+        claim_id: str = "",
+        monotonic: Callable[[], float] = elapsed_seconds,
+    ) -> None:
+        super().__init__(event)
+        self.claim_id = claim_id  # Never save this, or an event that kills its worker could resume.
+        self.renewed_at = -math.inf  # When the last successful renewal was sent.
+        self.wants_renewal = self._is_paused = False
+        self._pause_listener: Callable[[bool], None] | None = None
+        self.unsent_progress: Mapping[str, Any] | None = None
+        self.sent_run: RunReport | None = None
+        self.stops_if_superseded = False  # `listen` sets this if the work would be thrown away.
+        self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
+        self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
+        self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
+        self._monotonic = monotonic
+        self._deadline = monotonic() + event.lease_remaining_ms / 1000
+        self._listeners: list[Callable[[StopReason], None]] = []
+
+    def report(self, progress: object) -> None:
+        super().report(progress)
+        self.unsent_progress = self.progress
+
+    @property
+    def stop_seen(self) -> bool:
+        """Whether the handler has noticed that it should stop."""
+        return self._stop_seen
+
+    @property
+    def lease_remaining_ms(self) -> int:
+        """The time left on the lease by the local clock, including renewals."""
+        return max(0, round((self._deadline - self._monotonic()) * 1000))
+
+    @property
+    def unsent_run(self) -> RunReport | None:
+        """`run`, unless a renewal has already delivered it."""
+        return None if self.run == self.sent_run else self.run
+
+    @property
+    def can_pause(self) -> bool:
+        """Whether the handler has called `on_pause`."""
+        return self._pause_listener is not None
 
     def on_stop(self, listener: Callable[[StopReason], None]) -> None:
         """Call `listener` once when the handler should stop, or now if it already should."""

@@ -14,7 +14,6 @@ slot may need a lock that the first one holds.
 from __future__ import annotations
 
 import inspect
-import logging
 import math
 import os
 import sqlite3
@@ -26,15 +25,17 @@ from datetime import datetime
 from functools import partial
 from typing import Any, NoReturn, Protocol
 
-from restante_agent.api_types.inbox import State
-from restante_agent.api_types.leases import Ack, Claim, FailureOutcome, Reject, Release
-from restante_agent.checks import (
+from restante_agent._internal.checks import (
     USE_ASYNC_AGENT,
     HandlerDidNotRun,
     check_blocking_function,
     check_handler_ran,
     check_projects,
 )
+from restante_agent._internal.handler_context import HandlerContext, current_handler
+from restante_agent._internal.http import RetryPolicy
+from restante_agent._internal.logs import log
+from restante_agent._internal.process_state import identify_process
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
@@ -47,37 +48,33 @@ from restante_agent.errors import (
     NotFound,
     RestanteError,
     StaleClaim,
+    Stopped,
     UnexpectedResponse,
 )
-from restante_agent.handler_context import HandlerContext, current_handler
 from restante_agent.memory import fetch_consistent_state
-from restante_agent.messages import NO_RETRY, RetryPolicy
-from restante_agent.process_state import identify_process
-from restante_agent.protocol.calls.requests import generate_key
-from restante_agent.storage import Journal, Position
-from restante_agent.tracing import trace_handler
-from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
-from restante_agent.worker.delivery import Delivery, Stopped, StopReason
-from restante_agent.worker.outage import HandlerStart
-from restante_agent.worker.prefetch import Prefetcher, make_untried_release
-from restante_agent.worker.renewer import LeaseRenewer
-from restante_agent.worker.settle import (
-    Action,
+from restante_agent.protocol.tracing import trace_handler
+from restante_agent.resources.requests import generate_key
+from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
+from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject
+from restante_agent.worker.actions import (
     ack_or_reject,
     action_for_error,
     action_for_result,
     action_for_stop,
     find_raised_outcome,
     get_ending,
-    make_failure,
     remove_trace,
     replace_release,
 )
-from restante_agent.worker.settler import Finished, Settler, is_refused_batch
-from restante_agent.worker.state import Outcome, Summary, WorkerState
+from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
+from restante_agent.worker.delivery import WorkerDelivery
+from restante_agent.worker.journal import Journal, Position
+from restante_agent.worker.outage import HandlerStart
+from restante_agent.worker.prefetch import Prefetcher, make_untried_release
+from restante_agent.worker.renewer import LeaseRenewer
+from restante_agent.worker.settlement_queue import Finished, Settler, is_refused_batch
+from restante_agent.worker.state import Outcome, WorkerState
 from restante_agent.worker.stream import NotificationListener
-
-log = logging.getLogger("restante_agent")
 
 Recovery = Callable[[CursorGone, State | None], None]
 Job = Callable[[], Coroutine[Any, Any, None]]
@@ -122,26 +119,17 @@ class WorkerConfig:
         check_projects(self.projects)
         if self.recovery is not None:
             check_blocking_function(self.recovery, "recovery", "error", "state")
-        if not 1 <= self.concurrency <= 1000:
-            raise ConfigurationError(
-                f"concurrency must be between 1 and 1000, but it is {self.concurrency}."
-            )
-        if not 0 <= self.max_waiting <= 1000:
-            raise ConfigurationError(
-                f"max_waiting must be between 0 and 1000, but it is {self.max_waiting}."
-            )
-        if not 1 <= self.lease_seconds <= 43_200:
-            raise ConfigurationError(
-                f"lease_seconds must be between 1 and 43200, but it is {self.lease_seconds}."
-            )
-        if self.drain_seconds < 0:
-            raise ConfigurationError(
-                f"drain_seconds must be at least 0, but it is {self.drain_seconds}."
-            )
-        if self.give_up_seconds is not None and self.give_up_seconds < 0:
-            raise ConfigurationError(
-                f"give_up_seconds must be at least 0, but it is {self.give_up_seconds}."
-            )
+        _check_range("concurrency", self.concurrency, 1, 1000)
+        _check_range("max_waiting", self.max_waiting, 0, 1000)
+        _check_range("lease_seconds", self.lease_seconds, 1, 43_200)
+        _check_range("drain_seconds", self.drain_seconds, 0)
+        _check_range("give_up_seconds", self.give_up_seconds or 0, 0)
+
+
+def _check_range(name: str, value: float, low: int, high: float = math.inf) -> None:
+    if not low <= value <= high:
+        allowed = f"at least {low}" if high == math.inf else f"between {low} and {high}"
+        raise ConfigurationError(f"{name} must be {allowed}, but it is {value}.")
 
 
 class Runtime(Protocol):
@@ -161,7 +149,9 @@ class Runtime(Protocol):
     def run_io(self, function: Callable[[], None]) -> Awaitable[None]:
         """Call a function that blocks on disk I/O."""
 
-    def cancel_on_stop(self, delivery: Delivery) -> AbstractContextManager[object, bool | None]:
+    def cancel_on_stop(
+        self, delivery: WorkerDelivery
+    ) -> AbstractContextManager[object, bool | None]:
         """Leave the block early when the delivery is stopped, if the runtime can do that."""
 
     def shield(self) -> AbstractContextManager[object, bool | None]:
@@ -174,7 +164,7 @@ class Worker:
     def __init__(
         self,
         client: AsyncApi,
-        handler: Callable[[Delivery], Any],
+        handler: Callable[[WorkerDelivery], Any],
         *,
         runtime: Runtime,
         state: WorkerState,
@@ -198,7 +188,7 @@ class Worker:
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()
         self._busy_slots = 0
-        self._waits: dict[Delivery, int] = {}  # The open `ask` calls of each running handler.
+        self._waits: dict[WorkerDelivery, int] = {}  # The open `ask` calls of each running handler.
         self._stream = NotificationListener(client, state)
 
     async def run(self) -> Summary:
@@ -220,7 +210,7 @@ class Worker:
         with self._state.changed:
             return Summary(**self._state.counts)
 
-    async def process(self, delivery: Delivery) -> None:
+    async def process(self, delivery: WorkerDelivery) -> None:
         """Handle one event unless it is in the journal, and pass the outcome to the settler."""
         with self._state.changed:
             if (start := self._state.outage.start_handler(delivery)) is None:
@@ -236,15 +226,15 @@ class Worker:
                 self._state.finish(delivery, Outcome.STOPPED)
 
     def _update_outage(
-        self, delivery: Delivery, start: HandlerStart, action: Action | None
+        self, delivery: WorkerDelivery, start: HandlerStart, action: Action | None
     ) -> Action | None:
         """Let a handler's action begin, extend or end an outage. Return the action to send."""
         state, ending = self._state, get_ending(action) if action else None
         with state.changed:
             was_active = state.outage.is_active
-            if action and isinstance(ending, Release) and (reason := ending.outage):
-                delay = state.outage.record_outage(delivery, start, reason, ending.delay_seconds)
-                action = replace_release(action, Release(delay, outage=reason))
+            if action and isinstance(ending, Outage):
+                delay = state.outage.record_outage(delivery, start, ending.reason, ending.seconds)
+                action = replace_release(action, Outage(ending.reason, delay))
             else:
                 state.outage.record_result(delivery, start, ending)
             if was_active or state.outage.is_active:
@@ -310,7 +300,7 @@ class Worker:
         probe = self._state.outage.probe
         return self._state.outage.due_at(probe_is_asking=bool(probe and self._waits.get(probe)))
 
-    def _keep_probe(self, deliveries: list[Delivery]) -> list[Delivery]:
+    def _keep_probe(self, deliveries: list[WorkerDelivery]) -> list[WorkerDelivery]:
         """Return the events to handle. In an outage, release all but the one to try."""
         state = self._state
         with state.changed:
@@ -329,7 +319,7 @@ class Worker:
         return self._config.concurrency + min(waiting, self._config.max_waiting) - self._busy_slots
 
     @contextmanager
-    def _waiting(self, delivery: Delivery) -> Iterator[None]:
+    def _waiting(self, delivery: WorkerDelivery) -> Iterator[None]:
         """Let another handler start while the handler of `delivery` is in the block."""
         if identify_process() != self._process:  # The handler forked, and this is its child.
             yield
@@ -348,7 +338,7 @@ class Worker:
             self._runtime.call_from_anywhere(partial(count, -1))
 
     @contextmanager
-    def _enter_handler(self, delivery: Delivery) -> Iterator[None]:
+    def _enter_handler(self, delivery: WorkerDelivery) -> Iterator[None]:
         """Tell the clients that are used in the block which event is being handled."""
         context = HandlerContext(delivery.event.event_id, partial(self._waiting, delivery))
         token = current_handler.set(context)
@@ -384,7 +374,7 @@ class Worker:
                 self._state.changed.notify_all()
         return replace(claim, events=tuple(others))
 
-    def _accept(self, claim: Claim) -> list[Delivery]:
+    def _accept(self, claim: Claim) -> list[WorkerDelivery]:
         """Return a claim's deliveries, with their journal entries, and track their leases."""
         deliveries = self._state.add_leases(claim)
         try:
@@ -400,7 +390,7 @@ class Worker:
             delivery.completed = completed.get(delivery.event.event_id)
         return deliveries
 
-    def _start_handlers(self, deliveries: list[Delivery], limit: int) -> None:
+    def _start_handlers(self, deliveries: list[WorkerDelivery], limit: int) -> None:
         """Start at least the first `limit` events of a claim, and let the others wait for a slot.
 
         After a stop, start none. The shutdown releases them.
@@ -414,7 +404,7 @@ class Worker:
             job = partial(self._guard, partial(self._run_slot, delivery))
             self._runtime.submit(job, busy_slots=busy_slots)
 
-    async def _run_slot(self, first: Delivery) -> None:
+    async def _run_slot(self, first: WorkerDelivery) -> None:
         """Process `first`, and then prefetched events until none is waiting."""
         state, prefetcher = self._state, self._prefetcher
         delivery, started_at = first, state.clock.monotonic()
@@ -448,7 +438,7 @@ class Worker:
         if prefetcher.waiting and (is_paused or prefetcher.release_at() <= now):
             self._settler.release_untried(prefetcher.take_all())
 
-    async def _run_handler(self, delivery: Delivery) -> Action | None:
+    async def _run_handler(self, delivery: WorkerDelivery) -> Action | None:
         """Call the handler and return what to send to the server, or None if the lease is gone."""
         if not delivery.lease_remaining_ms:  # The machine was suspended since the claim.
             delivery.stop(StopReason.LEASE_EXPIRED)
@@ -474,8 +464,7 @@ class Worker:
                     return make_untried_release(delivery.event)
                 except (Exception, SystemExit) as error:
                     action = action_for_error(delivery, error, self._config.outage_errors)
-                    is_outage = isinstance(action, Release) and action.outage
-                    if not (is_outage or isinstance(error, Stopped)):
+                    if not (isinstance(action, Outage) or isinstance(error, Stopped)):
                         event_id = delivery.event.event_id
                         log.warning(
                             "Handler failed event_id=%s error=%r", event_id, error, exc_info=error
@@ -513,10 +502,10 @@ class Worker:
             deadline = state.clock.monotonic() + STOP_GRACE_SECONDS
             await self._wait_until_idle(lambda: deadline)
         if len(state.leases) or self._fetcher.may_hold_leases:
-            client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
+            client = self._client.with_options(max_retries=SHUTDOWN_RETRY, timeout=5.0)
             try:
                 await self._fetcher.recover_attempts(client)
-                await client.release_all(consumer=self._consumer)
+                await client.leases.release_all(consumer=self._consumer)
                 log.info("Released all leases consumer=%s", self._consumer)
             except RestanteError as error:
                 log.warning("Could not release the leases, so they will expire: %s", error)
@@ -551,7 +540,7 @@ class Fetcher:
         consumer: str,
         config: WorkerConfig,
     ) -> None:
-        self._client = client.with_options(retry=NO_RETRY)
+        self._client = client.with_options(max_retries=0)
         self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
         self._settler = settler
         self._position = journal.position()
@@ -582,7 +571,9 @@ class Fetcher:
                 self._inherited_leases_settled = True
             await self.recover_attempts(self._client)
             if self._cursor_error is not None:
-                await self._recover_position(self._cursor_error)
+                gone, hook = self._cursor_error, self._config.recovery
+                self._position = await recover_position(self._client, gone, hook, self._journal)
+                self._cursor_error = None
             await self._refresh_head()
             return await self._claim(limit, prefetch, probe=probe)
         except CursorGone as error:
@@ -669,13 +660,15 @@ class Fetcher:
         An event that is not in the journal counts as a failed attempt, so that an event that
         crashes its worker ends up in quarantine.
         """
-        for event in (await self._client.claims(consumer=self._consumer)).events:
+        for event in (await self._client.leases.list(consumer=self._consumer)).events:
             event_id, generation = event.event_id, event.claim_generation
             completed = self._journal.find(event_id)
             try:
                 if completed is None:
                     message = f"The consumer {self._consumer} exited while it held the event."
-                    failure = make_failure("consumer_lost", message, FailureOutcome.UNKNOWN)
+                    failure = AttemptFailed(
+                        "consumer_lost", message, outcome=FailureOutcome.UNKNOWN
+                    )
                     await self._client.release(event_id, generation, error=failure)
                 else:
                     sent = await ack_or_reject(self._client, event_id, generation, completed.result)
@@ -689,14 +682,14 @@ class Fetcher:
                 bool(completed),
             )
         # This tells the server that the killed process will not resume its expired leases.
-        await self._client.release_all(consumer=self._consumer)
+        await self._client.leases.release_all(consumer=self._consumer)
 
     async def recover_attempts(self, client: AsyncApi) -> None:
         """Report the failed runs that had lost their leases, and get the other attempts back."""
         state, now = self._state, self._state.clock.monotonic()
         if self._pending_claim_id and now >= self._pending_since + self._config.lease_seconds:
             state.lapsed_claims.add(self._pending_claim_id)
-        resume = partial(client.resume, consumer=self._consumer)
+        resume = partial(client.leases.resume, consumer=self._consumer)
         for delivery, failure in list(state.late_failures.items()):
             claim_id, failed = delivery.claim_id, {delivery.event.event_id: failure}
             try:
@@ -712,22 +705,6 @@ class Fetcher:
                 state.lapsed_claims.add(claim_id)
                 raise
 
-    async def _recover_position(self, error: CursorGone) -> None:
-        """Fetch the state, call the recovery hook, and continue from the server's position."""
-        snapshot: State | None = None
-        if error.state_url is not None:
-            try:
-                snapshot = await fetch_consistent_state(self._client, error.state_url)
-            except IntermediaryError:
-                raise
-            except (NotFound, InsufficientScope, UnexpectedResponse):
-                log.info("The state at %s is not available", error.state_url)
-        if self._config.recovery is not None:
-            self._config.recovery(error, snapshot)
-        position = get_resume_position(error, snapshot)
-        self._journal.reset(position)
-        self._position, self._cursor_error = position, None
-
     async def _refresh_head(self) -> None:
         """Fetch the inbox's head now and then while no stream reports it."""
         now = self._state.clock.monotonic()
@@ -735,7 +712,7 @@ class Fetcher:
             return
         self._head_fetched_at = now
         try:
-            stats = await self._client.stats()
+            stats = await self._client.inbox.stats()
         except InsufficientScope:  # The agent may claim but not read.
             return
         with self._state.changed:
@@ -795,8 +772,20 @@ def _exit_forked_handler(error: BaseException | None) -> NoReturn:
     os._exit(code or 0)
 
 
-def get_resume_position(error: CursorGone, snapshot: State | None) -> Position:
-    """Return the position to continue from after `CursorGone`."""
-    if snapshot is None:
-        return Position(error.head, error.epoch)
-    return Position(snapshot.cursor, snapshot.epoch)
+async def recover_position(
+    client: AsyncApi, error: CursorGone, recovery: Recovery | None, journal: Journal
+) -> Position:
+    """Fetch the state, call the recovery hook, and save and return the position to continue from."""
+    snapshot, position = None, Position(error.head, error.epoch)
+    if error.state_url is not None:
+        try:
+            snapshot = await fetch_consistent_state(client, error.state_url)
+            position = Position(snapshot.cursor, snapshot.epoch)
+        except IntermediaryError:
+            raise
+        except (NotFound, InsufficientScope, UnexpectedResponse):
+            log.info("The state at %s is not available", error.state_url)
+    if recovery is not None:
+        recovery(error, snapshot)
+    journal.reset(position)
+    return position

@@ -11,16 +11,14 @@ Times are monotonic seconds, and the caller does the locking.
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from restante_agent.api_types.leases import Ack, Reject, Release
+from restante_agent._internal.logs import log
+from restante_agent.types.outcomes import Ack, Ask, AttemptFailed, Ending, Outage
 from restante_agent.worker.backoff import format_now
-from restante_agent.worker.delivery import Delivery, Outage
-
-log = logging.getLogger("restante_agent")
+from restante_agent.worker.delivery import WorkerDelivery
 
 FIRST_WAIT_SECONDS = 5.0
 MAX_DOUBLED_SECONDS = 300.0
@@ -54,7 +52,7 @@ class OutageWait:
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.is_active = False
-        self.probe: Delivery | None = None
+        self.probe: WorkerDelivery | None = None
         self._monotonic = monotonic
         self._reason = ""
         self._since = self._probe_at = 0.0
@@ -70,18 +68,18 @@ class OutageWait:
             return self._probe_at
         return self._probe_at + (FIRST_WAIT_SECONDS if probe_is_asking else MAX_WAIT_SECONDS)
 
-    def start_probe(self, delivery: Delivery) -> None:
+    def start_probe(self, delivery: WorkerDelivery) -> None:
         """Record which event is being tried."""
         self.probe, self._probe_at = delivery, self._monotonic()
 
-    def start_handler(self, delivery: Delivery) -> HandlerStart | None:
+    def start_handler(self, delivery: WorkerDelivery) -> HandlerStart | None:
         """Return the value to pass on with the handler's result, or None if it must not start."""
         if self.is_active and delivery is not self.probe:
             return None
         return HandlerStart(self._step, self._monotonic())
 
     def record_outage(
-        self, delivery: Delivery, start: HandlerStart, reason: str, seconds: float | None
+        self, delivery: WorkerDelivery, start: HandlerStart, reason: str, seconds: float | None
     ) -> float | None:
         """Record that a handler reported an outage, and return the delay for its event, if any."""
         event_id, now = delivery.event.event_id, self._monotonic()
@@ -101,20 +99,19 @@ class OutageWait:
         return None
 
     def record_result(
-        self, delivery: Delivery, start: HandlerStart, ending: Ack | Release | Reject | None
+        self, delivery: WorkerDelivery, start: HandlerStart, ending: Ending | None
     ) -> None:
         """Record any other end of a delivery. Only real work that acks or asks ends the wait."""
         self._reports.pop(delivery.event.event_id, None)
         if not self.is_active:
             return
-        has_succeeded = isinstance(ending, Ack) or (isinstance(ending, Release) and ending.ask)
-        did_work = has_succeeded and not (delivery.skipped or delivery.completed)
+        did_work = isinstance(ending, Ack | Ask) and not (delivery.skipped or delivery.completed)
         if did_work and start.step == self._step:
             self._recover()
         elif delivery is self.probe:
             self.probe = None
             # The outage may be the cause of a failure, so attempts are used slowly.
-            if isinstance(ending, Release) and ending.error:
+            if isinstance(ending, AttemptFailed):
                 self._probe_at = self._monotonic() + FIRST_WAIT_SECONDS
 
     def limit_wait(self, seconds: float) -> None:

@@ -6,15 +6,14 @@ new and pauses the handler. A handler that cannot be paused is stopped once a re
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Mapping
 from typing import Any
 
-from restante_agent.api_types.leases import Renew, Settlement
+from restante_agent._internal.clock import count_steps
+from restante_agent._internal.logs import log
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.client import AsyncApi
-from restante_agent.clock import count_steps
 from restante_agent.errors import (
     ACCESS_ERRORS,
     CONTENT_ERRORS,
@@ -24,12 +23,10 @@ from restante_agent.errors import (
     RestanteError,
     StaleClaim,
 )
-from restante_agent.messages import NO_RETRY
+from restante_agent.types import Renew, Settlement, StopReason
 from restante_agent.worker.backoff import AccessLog
-from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.state import WorkerState
-
-log = logging.getLogger("restante_agent")
 
 WATCH_SECONDS = 0.2
 """The interval of the check for a suspend and for expired leases."""
@@ -50,7 +47,7 @@ class LeaseRenewer:
     ) -> None:
         # No retries and a short timeout: a request that hangs must leave time for the next one.
         read_seconds = max(1.0, min(10.0, lease_seconds / 10))
-        self.client = client.with_options(retry=NO_RETRY, read_seconds=read_seconds)
+        self.client = client.with_options(max_retries=0, timeout=read_seconds)
         self._state, self._lease_seconds = state, lease_seconds
         self._access = AccessLog("renewing leases")
         self._consumer, self._give_up_seconds = consumer, give_up_seconds
@@ -92,7 +89,7 @@ class LeaseRenewer:
             await self._resume(claim_id)
         self.check_leases()
 
-    async def renew(self, delivery: Delivery, client: AsyncApi | None = None) -> None:
+    async def renew(self, delivery: WorkerDelivery, client: AsyncApi | None = None) -> None:
         """Renew one lease with its unsent progress and run. Failures are logged, not raised."""
         event_id, progress = delivery.event.event_id, delivery.unsent_progress
         sent_at, run = self._state.clock.monotonic(), delivery.unsent_run
@@ -119,7 +116,7 @@ class LeaseRenewer:
             delivery.sent_run = run or delivery.sent_run
             self._on_renewed(delivery, renewed.sent_at, renewed.raw)
 
-    def plan_resumption(self, delivery: Delivery) -> None:
+    def plan_resumption(self, delivery: WorkerDelivery) -> None:
         """Treat a lease as run out, because the server has refused its generation."""
         state = self._state
         with state.changed:
@@ -171,7 +168,7 @@ class LeaseRenewer:
             sent_at = self._read_clock()
             held = state.leases.find_held(claim_id)
         try:
-            claim = await self.client.resume(
+            claim = await self.client.leases.resume(
                 claim_id,
                 {delivery.event.event_id: delivery.generation for delivery in held},
                 running=state.list_running(claim_id),
@@ -200,7 +197,7 @@ class LeaseRenewer:
         with state.changed:
             state.changed.notify_all()
 
-    async def _renew_batch(self, batch: list[Delivery]) -> None:
+    async def _renew_batch(self, batch: list[WorkerDelivery]) -> None:
         sent_at, seconds = self._state.clock.monotonic(), self._lease_seconds
         renewals = [
             Settlement(
@@ -212,7 +209,9 @@ class LeaseRenewer:
             for item in batch
         ]
         try:
-            results = {result.event_id: result for result in await self.client.settle(renewals)}
+            results = {
+                result.event_id: result for result in await self.client.leases.settle(renewals)
+            }
         except CONTENT_ERRORS:  # Some event's progress is invalid. Renew singly to find it.
             for delivery in batch:
                 await self.renew(delivery)
@@ -228,7 +227,9 @@ class LeaseRenewer:
                 else:
                     self.plan_resumption(delivery)
 
-    def _on_failure(self, error: RestanteError, batch: list[Delivery], sent_at: float) -> None:
+    def _on_failure(
+        self, error: RestanteError, batch: list[WorkerDelivery], sent_at: float
+    ) -> None:
         state, now = self._state, self._read_clock()
         if sent_at < self._woke_at:  # A request that a sleep has interrupted proves nothing.
             return
@@ -252,7 +253,9 @@ class LeaseRenewer:
         self._access.granted()
         self._state.downtime.record_success()
 
-    def _on_renewed(self, delivery: Delivery, since: float, result: Mapping[str, Any]) -> None:
+    def _on_renewed(
+        self, delivery: WorkerDelivery, since: float, result: Mapping[str, Any]
+    ) -> None:
         self._on_success()
         # The API guarantees only `status` in a batch result.
         seconds = result.get("lease_remaining_ms", self._lease_seconds * 1000) / 1000

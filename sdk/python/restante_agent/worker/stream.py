@@ -5,23 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from restante_agent.api_types.stream import (
-    Frame,
-    Heartbeat,
-    InboxUpdated,
-    Ready,
-    Reconnect,
-    Revoked,
-)
+from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
-from restante_agent.messages import NO_RETRY
-from restante_agent.storage import Position
+from restante_agent.types import Frame, Heartbeat, InboxUpdated, Ready, Reconnect, Revoked
 from restante_agent.worker.backoff import AccessLog, BrokenStreamLog, ReconnectBackoff, is_downtime
+from restante_agent.worker.journal import Position
 from restante_agent.worker.renewer import WATCH_SECONDS
 from restante_agent.worker.state import WorkerState
-
-log = logging.getLogger("restante_agent")
 
 SILENT_HEARTBEATS = 2.5
 """A stream is dead after this many heartbeat intervals without a frame."""
@@ -37,7 +28,7 @@ class NotificationListener:
         *,
         on_update: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        self._client = client.with_options(retry=NO_RETRY)
+        self._client = client.with_options(max_retries=0)
         self._state, self._on_update = state, on_update
         self._backoff = ReconnectBackoff(random=state.random)
         self._access = AccessLog("the live connection")

@@ -1,1 +1,0 @@
-"""The `service` commands, which run a listener under systemd or launchd."""

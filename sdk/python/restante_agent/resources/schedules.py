@@ -1,0 +1,145 @@
+"""Create, read, update, pause and delete schedules."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from restante_agent._internal.http import Request
+from restante_agent.errors import NotFound
+from restante_agent.resources.base import Call, build_parser, list_all, with_publish_scope
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
+from restante_agent.resources.publishing import with_default_project
+from restante_agent.resources.requests import (
+    build_body,
+    build_create,
+    build_get,
+    get_publish_scope,
+    quote_segment,
+)
+from restante_agent.types import CreatedSchedule, DeletedSchedule, Publication, Schedule
+from restante_agent.types.publication_forms import (
+    PublicationLike,
+    to_publication,
+    with_default_type,
+)
+
+SCHEDULES_PATH = "/api/v1/schedules"
+
+
+class Schedules(Resource[Mode]):
+    """Cron schedules, which publish an event repeatedly."""
+
+    @endpoint
+    def create(
+        self,
+        name: str,
+        cron: str,
+        event: PublicationLike,
+        *,
+        timezone: str = "UTC",
+        coalesce: bool = True,
+        idempotency_key: str | None = None,
+    ) -> Call[CreatedSchedule]:
+        """Publish an event again and again, at the times that a cron expression gives.
+
+        >>> client.schedules.create("daily", "0 9 * * *", {"to": "reviewer", "payload": {}})
+
+        Args:
+            name: A name that none of this client's other schedules has.
+            cron: Minute, hour, day of month, month and day of week, such as ``0 9 * * MON-FRI``.
+            event: The event and its recipients. It cannot have `idempotency_key`, `supersedes_key`,
+                `available_at`, `delay_seconds` or `expires_at`, and has no default `causation_id`.
+            timezone: The IANA time zone of `cron`.
+            coalesce: Whether an occurrence cancels the earlier ones that are still pending.
+            idempotency_key: A repeat with the same key returns the first schedule.
+
+        Raises:
+            ValidationFailed: The expression, the time zone or the event is invalid.
+            ScheduleExists: The name is in use.
+            RecipientRefused: A recipient is unknown or not in the project.
+
+        """
+        timing = {"name": name, "cron": cron, "timezone": timezone, "coalesce": coalesce}
+        request = build_create(SCHEDULES_PATH, timing, idempotency_key)
+
+        def build(events: Sequence[Publication]) -> Call[CreatedSchedule]:
+            body, scope = (
+                {**timing, "event": events[0].as_json()},
+                get_publish_scope(events[0].project),
+            )
+            return Call(replace(request, body=body, scope=scope), build_parser(CreatedSchedule))
+
+        return with_default_project(build, [with_default_type(to_publication(event))])
+
+    @endpoint
+    def list(self, *, project: str | None = None) -> Call[tuple[Schedule, ...]]:
+        """Return the schedules that this client created, oldest first and without their events.
+
+        Only an agent without the read scope needs `project`, here and in the methods below.
+        """
+        call = list_all(build_get(SCHEDULES_PATH), "schedules", Schedule)
+        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+
+    @endpoint
+    def get(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+        """Return a schedule with its event. Raises NotFound, also if another client created it."""
+        call = Call(build_get(_schedule_path(schedule_id)), build_parser(Schedule))
+        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+
+    @endpoint
+    def update(
+        self,
+        schedule_id: str,
+        *,
+        cron: str | None = None,
+        timezone: str | None = None,
+        event: PublicationLike | None = None,
+        project: str | None = None,
+    ) -> Call[Schedule]:
+        """Change the given parts of a schedule, and return it. A paused schedule stays paused.
+
+        The arguments and errors are those of `schedules.create`. `event` replaces the whole event.
+        """
+        timing = {"cron": cron, "timezone": timezone}
+        if event is None:
+            return _patch(schedule_id, project, **timing)
+        publication = with_default_type(to_publication(event))
+        if publication.project not in (None, project):  # A move needs the scopes of both projects.
+            return _patch(schedule_id, None, **timing, event=publication.as_json())
+
+        def build(events: Sequence[Publication]) -> Call[Schedule]:
+            return _patch(schedule_id, events[0].project, **timing, event=events[0].as_json())
+
+        return with_default_project(build, [replace(publication, project=project)])
+
+    @endpoint
+    def pause(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+        """Stop a schedule from publishing until it is resumed."""
+        return _patch(schedule_id, project, paused=True)
+
+    @endpoint
+    def resume(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
+        """Resume a schedule with its next occurrence in the future, and clear `paused_reason`."""
+        return _patch(schedule_id, project, paused=False)
+
+    @endpoint
+    def delete(self, schedule_id: str, *, project: str | None = None) -> Call[DeletedSchedule]:
+        """Delete a schedule. Its events stay in their inboxes. Raises NotFound."""
+        deleted = DeletedSchedule(schedule_id=schedule_id)
+        call = Call(
+            Request(method="DELETE", path=_schedule_path(schedule_id)),
+            build_parser(DeletedSchedule),
+            recover=lambda error: deleted if isinstance(error, NotFound) else None,
+        )
+        return replace(with_publish_scope(call, project), accepts_read_scope=True)
+
+
+def _schedule_path(schedule_id: str) -> str:
+    return f"{SCHEDULES_PATH}/{quote_segment(schedule_id, 'schedule_id')}"
+
+
+def _patch(schedule_id: str, project: str | None, **fields: Any) -> Call[Schedule]:
+    request = Request(method="PATCH", path=_schedule_path(schedule_id), body=build_body(**fields))
+    return with_publish_scope(Call(request, build_parser(Schedule)), project)

@@ -1,0 +1,1 @@
+"""Running a listener under systemd or launchd."""
