@@ -1,5 +1,11 @@
-export * from "./types/agent.js";
-export * from "./types/client.js";
-export * from "./types/errors.js";
-export type * from "./types/wire.js";
+export { Ack, Agent, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./types/agent.js";
+export { catchUp, Client, getDeliveryReport, MemoryView, pages, renderUntrusted, signingKey } from "./types/client.js";
+export {
+  ApiError, AskFailed, AskTimedOut, ConfigurationError, CursorGone, InboxFull, NotFound,
+  RateLimited, RestanteError, StaleClaim, Unreachable, VersionConflict,
+} from "./types/errors.js";
+export type { AgentOptions, Delivery, Handler } from "./types/agent.js";
+export type { ClientOptions, Publication, PublishOptions } from "./types/client.js";
+export type { Event } from "./types/wire.js";
+/** The version of this package. */
 export const version: string;

@@ -4,6 +4,7 @@ import type { JsonObject } from "./types/wire.js";
 /** The request is forged, expired or replayed. Respond with 401. */
 export class VerificationError extends Error {}
 
+/** A JSON Web Key Set (RFC 7517). */
 export type Jwks = { keys: JsonWebKey[] };
 /**
  * For a delivery, `id` is the event ID, which stays the same when the server retries. For a challenge, respond with 200
@@ -11,6 +12,7 @@ export type Jwks = { keys: JsonWebKey[] };
  */
 export type Received = { kind: "delivery"; id: string; body: JsonObject } | { kind: "challenge"; response: string };
 
+/** Verifies a callback's requests and answers its challenges. */
 export class Receiver {
   /**
    * @param secrets The callback's secrets, newest first. Pass both during a rotation.

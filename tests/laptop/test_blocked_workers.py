@@ -46,7 +46,7 @@ import { spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { Agent, Client } from "restante-agent";
 
-await new Agent(Client.fromEnvironment(), async ({ signal }) => {
+await new Agent(new Client(), async ({ signal }) => {
   if (spawnSync("sh", ["block.sh"]).status === 0) %s;
   throw new Error("always");
 }, { leaseSeconds: 2 }).run();

@@ -34,7 +34,7 @@ import {{ Agent, Client }} from "restante-agent";
 const [realNow, folder] = [Date.now, process.argv[2]];
 Date.now = () => realNow() + 1000 * readFileSync(process.env.LAPTOP_CLOCK_FILE, "utf8");
 
-await new Agent(Client.fromEnvironment(), async ({{ event, signal }}) => {{
+await new Agent(new Client(), async ({{ event, signal }}) => {{
   appendFileSync(folder + "/starts", `${{event.event_id}} ${{process.pid}}\\n`);
   while (!existsSync(folder + "/" + event.event_id)) await setTimeout(100, null, {{ signal }});
   return {RESULT!r};

@@ -36,10 +36,10 @@ print(client.receipts.get(event.event_id).result["n"])
 JAVASCRIPT_AGENT = """
 import { Agent, Client } from "restante-agent";
 import { Receiver } from "restante-agent/webhook";
-const client = Client.fromEnvironment();
+const client = new Client();
 const { events } = await client.publish({ recipients: ["bob"], type: "t", payload: { n: 1 } });
 await new Agent(client, ({ event }) => ({ n: event.payload.n + 1 })).run({ untilEmpty: true });
-console.log((await client.receipt(events[0].event_id)).result.n);
+console.log((await client.receipts.get(events[0].event_id)).result.n);
 """
 
 

@@ -14,6 +14,14 @@ from tests.support.npm import node
 HERE = Path(__file__).parent
 CASES = HERE / "cases"
 PACKAGE = HERE.parents[1] / "sdk" / "js"
+LIST_MEMBERS = """
+import { Client } from "restante-agent";
+const client = new Client({ baseUrl: "http://localhost", clientId: "agt_1", clientSecret: "secret" });
+const members = [...Object.keys(client), ...Object.getOwnPropertyNames(Client.prototype)]
+  .filter((name) => !["constructor", "core"].includes(name))
+  .flatMap((name) => client[name]?.constructor === Object ? Object.keys(client[name]).map((verb) => `${name}.${verb}`) : name);
+"""
+"""JavaScript that sets `members` to the client's public names, such as `rooms.post`."""
 
 
 def with_package(folder: Path) -> Path:

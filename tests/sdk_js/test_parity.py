@@ -13,13 +13,14 @@ from pathlib import Path
 import pytest
 
 import restante_agent
-from tests.sdk_js.node_tests import run_program, with_package
+from tests.sdk_js.node_tests import LIST_MEMBERS, run_program, with_package
 
 LIST_API = """
 import * as sdk from "restante-agent";
-const errors = Object.entries(sdk).filter(([, value]) => value.prototype instanceof sdk.RestanteError);
+import * as all from "restante-agent/errors";
+const errors = Object.entries({ ...sdk, ...all }).filter(([, value]) => value.prototype instanceof sdk.RestanteError);
 console.log(JSON.stringify({
-  methods: Object.getOwnPropertyNames(sdk.Client.prototype).filter((name) => name !== "constructor"),
+  methods: members,
   errors: errors.map(([name]) => name),
 }));
 """
@@ -28,18 +29,25 @@ console.log(JSON.stringify({
 @pytest.fixture(scope="module")
 def javascript_api(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
     folder: Path = with_package(tmp_path_factory.mktemp("parity"))
-    done = run_program(folder, LIST_API, {})
+    done = run_program(folder, LIST_MEMBERS + LIST_API, {})
     assert done.returncode == 0, done.stderr
     api: dict[str, list[str]] = json.loads(done.stdout)
     return api
 
 
+def list_public(value: object) -> list[str]:
+    return [name for name in dir(value) if not name.startswith("_")]
+
+
 def test_clients_have_the_same_methods(javascript_api: dict[str, list[str]]) -> None:
     javascript = {re.sub("([A-Z])", r"_\1", name).lower() for name in javascript_api["methods"]}
-    python = {name for name in dir(restante_agent.Client) if not name.startswith("_")}
-    python_only = {"from_environment", "perform", "publish_many", "read_if_changed", "with_options"}
-    python_only |= {"register_callback", "callbacks", "remove_callback"}
-    assert python - python_only == javascript - {"catch_up", "with"}
+    python = set()
+    with restante_agent.Client("http://localhost", "agt_1", "secret") as client:
+        for name in list_public(restante_agent.Client):
+            value = getattr(client, name)
+            is_resource = type(value).__module__.startswith("restante_agent.resources.")
+            python |= {f"{name}.{verb}" for verb in list_public(value)} if is_resource else {name}
+    assert python - {"perform"} == javascript
 
 
 def test_sdks_have_the_same_error_classes(javascript_api: dict[str, list[str]]) -> None:

@@ -59,7 +59,7 @@ JAVASCRIPT_WORKER = """
 import { setTimeout } from "node:timers/promises";
 import { Agent, Client } from "restante-agent";
 
-const client = Client.fromEnvironment();
+const client = new Client();
 let now = 0;
 client.core.clock.now = () => now;
 

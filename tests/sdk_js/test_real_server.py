@@ -66,6 +66,7 @@ def test_node_tests_pass_against_a_real_server(
             name: credentials(server.named_agent(name, capabilities=["sum"]))
             for name in ("left", "right")
         },
+        "names": credentials(server.agent(*ACTIONS, "callback")),
         "strict": credentials(signed_server.agent(*ACTIONS)),
         "p256": credentials(signed_server.agent(*ACTIONS)),
     }
@@ -79,7 +80,7 @@ async ({url, agentId}) => {
   const sdk = globalThis.sdk = await import("/sdk/index.js");
   const token = async (options) =>
     (await fetch("/token", {method: "POST", body: JSON.stringify(options)})).json();
-  const client = globalThis.client = new sdk.Client({url, agentId, token});
+  const client = globalThis.client = new sdk.Client({baseUrl: url, agentId, token});
   const seen = globalThis.seen = [], warnings = globalThis.warnings = [];
   const log = {info() {}, warn: (text) => warnings.push(text), error: (text) => warnings.push(text)};
   const agent = globalThis.agent = new sdk.Agent(client, ({event, generation}) => {
@@ -137,7 +138,7 @@ def handled_events(*pages: Page) -> list[Any]:
 
 
 def count_streams(page: Page) -> int:
-    count: int = page.evaluate("client.stats().then(({streams}) => streams)")
+    count: int = page.evaluate("client.inbox.stats().then(({streams}) => streams)")
     return count
 
 
@@ -161,7 +162,9 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     event_id = publish(second, 1)
     wait_until(lambda: handled_events(first, second) == [[1, 1, True]], "the event is handled once")
     wait_until(
-        lambda: second.evaluate("id => client.receipt(id)", event_id)["result"] == {"heard": 1},
+        lambda: (
+            second.evaluate("id => client.receipts.get(id)", event_id)["result"] == {"heard": 1}
+        ),
         "the receipt has the result",
     )
     algorithm, exported, result = second.evaluate(INSPECT_STATE, event_id)

@@ -2,13 +2,13 @@
 import { setTimeout } from "node:timers/promises";
 import { Agent, Client, Outage, Reject, Release, Turn } from "../../sdk/js/node.js";
 
-const client = Client.fromEnvironment({ sign: true });
+const client = new Client({ sign: true });
 
 async function handle(delivery) {
   const { event, signal } = delivery;
   if (delivery.generation === 1) {
     if (event.type === "outage") throw new Outage("planned outage", 1);
-    if (event.type === "release") return new Release({ delay_seconds: 1 });
+    if (event.type === "release") return new Release({ delaySeconds: 1 });
   }
   if (event.type === "fail" && event.attempts === 1) throw new Error("planned failure");
   if (event.type === "reject" && !(event.redriven || event.payload.fixed)) return new Reject("planned rejection");

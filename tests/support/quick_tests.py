@@ -97,7 +97,7 @@ BY_PACKAGE = {
     "sdk/outbox": "failures writer",
     "sdk/service": "commands",
     "sdk/worker": "backoff leases settle",
-    "sdk_js": "parity",
+    "sdk_js": "parity wire_types",
     "support": "tiers",
 }
 """Further tests, so that every package has some. `all_pages` requests every console page."""

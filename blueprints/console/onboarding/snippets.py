@@ -81,7 +81,7 @@ async function handle({ event }) {
   return { ok: true }; // Returning acknowledges the event, with this result.
 }
 
-await new Agent(Client.fromEnvironment(), handle).run();"""
+await new Agent(new Client(), handle).run();"""
 _LISTEN_NOTE = (
     "The command prints and acknowledges each event. To run your own program for each event, "
     "replace --print with --exec COMMAND."

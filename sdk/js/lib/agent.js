@@ -7,20 +7,21 @@
  */
 import { NotificationListener, SharedStream } from "./stream.js";
 import { DowntimeLog } from "./downtime.js";
-import { randomId } from "./encoding.js";
+import { omitNulls, randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
+import { checkNames, checkRange } from "./options.js";
 import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
-import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
+import { PollSchedule, uniform } from "./timing.js";
 
 /** How long handlers may take to return after their signal is aborted at shutdown. */
 const ABORT_GRACE_SECONDS = 5;
-const SHUTDOWN_RETRY = { attempts: 3, budgetSeconds: 3, baseSeconds: 0.25, capSeconds: 10 };
+const SHUTDOWN_RETRY = { attempts: 3, budgetSeconds: 3 };
 /**
  * How long a claim with acks waits for the next event, and so delays their results and a stop. A stop does not abort
  * it. Behind a proxy, the server could still claim an event for the request.
@@ -39,6 +40,9 @@ const CONSOLE_LOG = {
   warn: (text) => console.warn(`restante: ${text}`),
   error: (text) => console.error(`restante: ${text}`),
 };
+const DEFAULT_LIMITS = { concurrency: 1, maxWaiting: 32, leaseSeconds: 60, drainSeconds: 20 };
+const DEFAULT_OPTIONS = { ...DEFAULT_LIMITS, stream: true, prefetch: true, sendTraces: true, outageErrors: [], log: CONSOLE_LOG };
+const OPTIONS = [...Object.keys(DEFAULT_OPTIONS), "projects", "consumer", "recovery"];
 
 /** Runs a handler for each event in an inbox. types/agent.d.ts documents the options. */
 export class Agent {
@@ -47,29 +51,21 @@ export class Agent {
   #stoppedBeforeRun = false;
 
   constructor(client, handler, options = {}) {
-    const { concurrency = 1, leaseSeconds = 60, drainSeconds = 20, stream = true, prefetch = true } = options;
-    checkRange("concurrency", concurrency, 1, 1000);
-    const { maxWaiting = 32 } = options;
-    checkRange("maxWaiting", maxWaiting, 0, 1000);
-    checkRange("leaseSeconds", leaseSeconds, 1, 43_200);
-    checkRange("drainSeconds", drainSeconds, 0);
-    checkArguments(client, handler, options);
+    this.#options = { ...DEFAULT_OPTIONS, ...omitNulls(checkNames("Agent", OPTIONS, options)) };
+    checkArguments(client, handler, this.#options);
     this.client = client;
     this.handler = handler;
-    this.log = options.log ?? CONSOLE_LOG;
-    const { projects, consumer, recovery, sendTraces = true, outageErrors = [] } = options;
-    const limits = { concurrency, maxWaiting, leaseSeconds, drainSeconds };
-    this.#options = { ...limits, stream, prefetch, projects, consumer, recovery, sendTraces, outageErrors };
   }
 
   /** Handle events until stopped, or until the inbox is empty. Resolves to the number of events by outcome. */
-  async run({ untilEmpty = false, giveUpSeconds = 60, handleSignals = true } = {}) {
+  async run({ untilEmpty = false, giveUpSeconds = 60, handleSignals = true, ...unknown } = {}) {
+    checkNames("run", ["untilEmpty", "giveUpSeconds", "handleSignals"], unknown);
     if (giveUpSeconds !== null) checkRange("giveUpSeconds", giveUpSeconds, 0);
     if (this.#worker !== null) {
       throw new errors.ConfigurationError("This agent is already running. Wait for run() to finish.");
     }
     const options = { ...this.#options, untilEmpty, giveUpSeconds: untilEmpty ? giveUpSeconds : null };
-    this.#worker = new Worker(this.client, this.handler, options, escapeLog(this.log));
+    this.#worker = new Worker(this.client, this.handler, options, escapeLog(options.log));
     if (this.#stoppedBeforeRun) this.#worker.stop();
     const removeSignalHandlers = handleSignals ? platform.onStopSignal(() => this.stop()) : null;
     try {
@@ -89,11 +85,15 @@ export class Agent {
 }
 
 /** Throw for a mistake in the program now, so that no event is charged for it. */
-function checkArguments(client, handler, { projects, recovery, log, outageErrors = [] }) {
+function checkArguments(client, handler, { projects, recovery, log, outageErrors, ...limits }) {
+  checkRange("concurrency", limits.concurrency, 1, 1000);
+  checkRange("maxWaiting", limits.maxWaiting, 0, 1000);
+  checkRange("leaseSeconds", limits.leaseSeconds, 1, 43_200);
+  checkRange("drainSeconds", limits.drainSeconds, 0);
   if (!client?.core) throw new errors.ConfigurationError("client is not a Client. Call new Agent(client, handler).");
   checkFunction("handler", handler);
   if (recovery) checkFunction("recovery", recovery);
-  if (log) LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log[level]));
+  LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log[level]));
   if (projects && !Array.isArray(projects)) {
     throw new errors.ConfigurationError(`projects must be an array, but its type is ${typeof projects}.`);
   }
@@ -116,12 +116,6 @@ function checkFunction(name, value) {
 /** Wrap a log, because an error can quote a sender's text. */
 const escapeLog = (log) =>
   Object.fromEntries(LOG_LEVELS.map((level) => [level, (text) => log[level](escapeControls(text))]));
-
-function checkRange(name, value, min, max = Infinity) {
-  if (value >= min && value <= max) return;
-  const range = max === Infinity ? `at least ${min}` : `between ${min} and ${max}`;
-  throw new errors.ConfigurationError(`${name} must be ${range}, but it is ${value}.`);
-}
 
 /**
  * One run of an Agent. The claim loop, the lease renewer and the notification stream run concurrently and share this object.
@@ -359,8 +353,8 @@ export class Worker {
   #updateOutage(delivery, start, settlement) {
     const wasActive = this.#outage.isActive;
     if (settlement?.outage) {
-      const { outage, delay_seconds: seconds } = settlement;
-      settlement.delay_seconds = this.#outage.recordOutage(delivery, start, outage.reason, seconds);
+      const { outage, delaySeconds: seconds } = settlement;
+      settlement.delaySeconds = this.#outage.recordOutage(delivery, start, outage.reason, seconds);
     } else {
       this.#outage.recordResult(delivery, start, settlement);
     }
@@ -419,9 +413,9 @@ export class Worker {
     await this.sleep(ABORT_GRACE_SECONDS, isIdle);
     if (isIdle() && !this.fetcher.mayHoldLeases) return;
     try {
-      const client = this.client.with({ retry: SHUTDOWN_RETRY, readSeconds: 5 });
+      const client = this.client.withOptions({ maxRetries: SHUTDOWN_RETRY, timeout: 5 });
       await this.fetcher.recoverAttempts(client);
-      await client.releaseAll({ consumer: this.consumer });
+      await client.leases.releaseAll({ consumer: this.consumer });
     } catch (error) {
       if (!(error instanceof errors.RestanteError)) throw error;
       this.log.warn(`Could not release the leases, so they will expire: ${error.message}`);
@@ -534,7 +528,7 @@ class Fetcher {
 
   constructor(worker) {
     this.#worker = worker;
-    this.#client = worker.client.with({ retry: NO_RETRY });
+    this.#client = worker.client.withOptions({ maxRetries: 0 });
     this.#headRequestedAt = worker.clock.now();
   }
 
@@ -575,13 +569,13 @@ class Fetcher {
       limit,
       prefetch,
       probe,
-      wait_seconds: !probe && this.#shouldWait() ? LONG_POLL_SECONDS : null,
-      lease_seconds: options.leaseSeconds,
+      waitSeconds: !probe && this.#shouldWait() ? LONG_POLL_SECONDS : null,
+      leaseSeconds: options.leaseSeconds,
       consumer: worker.consumer,
-      claim_id: this.#pendingClaimId,
+      claimId: this.#pendingClaimId,
       resumable: true,
       projects: allowed.length ? allowed : options.projects,
-      after_cursor: this.#position?.cursor,
+      afterCursor: this.#position?.cursor,
       epoch: this.#position?.epoch,
     };
     const hasOutcomes = worker.settler.queued > 0;
@@ -680,9 +674,9 @@ class Fetcher {
   /** Settle the events that an earlier process with this consumer name held when it was killed. */
   async #settleAbandoned() {
     const { consumer, settler } = this.#worker;
-    const { events } = await this.#client.claims({ consumer });
+    const { events } = await this.#client.leases.list({ consumer });
     for (const event of events) await settler.settleAbandoned(this.#client, event);
-    await this.#client.releaseAll({ consumer }); // That process will not resume its expired leases.
+    await this.#client.leases.releaseAll({ consumer }); // That process will not resume its expired leases.
     this.#hasSettledAbandoned = true;
   }
 
@@ -698,7 +692,7 @@ class Fetcher {
     const { clock, consumer, leases, log, options } = this.#worker;
     const isOverdue = this.#pendingClaimId !== null && clock.now() >= this.#pendingSince + options.leaseSeconds;
     if (isOverdue) this.lapsedClaims.add(this.#pendingClaimId);
-    const resume = (claimId, failed) => client.resume(claimId, {}, { consumer, failed, running: leases.listRunning(claimId) });
+    const resume = (claimId, failed) => client.leases.resume(claimId, {}, { consumer, failed, running: leases.listRunning(claimId) });
     for (const [delivery, failure] of this.lateFailures) {
       await resume(delivery.claimId, { [delivery.event.event_id]: failure }).catch((error) => {
         if (!errors.isContentError(error)) throw error;
@@ -736,7 +730,7 @@ class Fetcher {
     if (this.#worker.schedule.hasStream || now - this.#headRequestedAt < HEAD_REFRESH_SECONDS) return;
     this.#headRequestedAt = now;
     try {
-      const { head, epoch } = await this.#client.stats();
+      const { head, epoch } = await this.#client.inbox.stats();
       this.#worker.head = { cursor: head, epoch };
     } catch (error) {
       if (!(error instanceof errors.InsufficientScope)) throw error; // An agent may be allowed to claim but not to read.

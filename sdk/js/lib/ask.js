@@ -1,10 +1,11 @@
 /** Request and reply: send a question, and long-poll for its result until a deadline. Times are in seconds. */
 import { isObject, randomId } from "./encoding.js";
 import * as errors from "./errors.js";
-import { NO_RETRY, uniform } from "./timing.js";
+import { checkNames, checkRange } from "./options.js";
+import { toQuestion } from "./publication.js";
+import { uniform } from "./timing.js";
 
 const DEFAULT_TIMEOUT_SECONDS = 60;
-const DEFAULT_TYPE = "request";
 /** The longest long poll that the server allows. */
 const MAX_WAIT_SECONDS = 30;
 const MAX_PAUSE_SECONDS = 2;
@@ -34,12 +35,10 @@ export function ask(client, to, payload, { timeout, signal, requirePerson, idemp
   const waiter = new Waiter(client, { timeout, signal, requirePerson });
   return waiter.run(async () => {
     if (typeof to !== "string") {
-      const task = { ...fields, ...to, payload };
-      const assignment = await waiter.send((sender) => sender.assign(task, { idempotencyKey }));
+      const assignment = await waiter.send((sender) => sender.assignments.create(payload, { idempotencyKey, ...fields, ...to }));
       return waiter.follow(assignment, assignment.project);
     }
-    const type = fields.type ?? (payload.type == null ? DEFAULT_TYPE : undefined);
-    const question = { ...fields, ...(type && { type }), recipients: [to], payload };
+    const question = toQuestion({ ...fields, to, payload });
     const { events } = await waiter.send((sender) => sender.publish(question, { idempotencyKey }));
     // The token of the publish also covers the receipt, even without the read scope.
     const { defaultProject, projectsByRecipient } = client.core.server;
@@ -48,7 +47,8 @@ export function ask(client, to, payload, { timeout, signal, requirePerson, idemp
 }
 
 /** Implement Client.waitForResult(). */
-export function waitForResult(client, id, { project, ...options } = {}) {
+export function waitForResult(client, id, options = {}) {
+  const { project } = checkNames("waitForResult", ["timeout", "signal", "requirePerson", "project"], options);
   const waiter = new Waiter(client, options);
   const start = id.startsWith("asg_") ? { assignment_id: id, state: "assigned" } : { event_id: id };
   return waiter.run(() => waiter.follow(start, project));
@@ -68,9 +68,7 @@ class Waiter {
   #sentAt = -Infinity;
 
   constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal, requirePerson }) {
-    if (typeof timeout !== "number" || !(timeout >= 0)) {
-      throw new errors.ConfigurationError(`timeout must be a number of seconds, at least 0, but it is ${timeout}.`);
-    }
+    checkRange("timeout, in seconds,", timeout, 0);
     this.#client = client;
     this.#clock = client.core.clock;
     this.#signal = signal;
@@ -140,11 +138,11 @@ class Waiter {
       if (hasAsked && this.#isOver(error)) throw this.#createTimeoutError(latest, error);
       const seconds = Math.ceil(Math.min(MAX_WAIT_SECONDS, this.#remaining));
       const [sender, sentAt] = [this.#createSender(seconds), this.#clock.now()];
-      const options = { wait_seconds: seconds, project };
+      const options = { waitSeconds: seconds, project };
       try {
         latest = await (latest.assignment_id
-          ? sender.assignment(latest.assignment_id, options)
-          : sender.receipt(latest.event_id, options));
+          ? sender.assignments.get(latest.assignment_id, options)
+          : sender.receipts.get(latest.event_id, options));
         error = null;
       } catch (caught) {
         if (!isRetried(caught)) throw caught;
@@ -172,8 +170,8 @@ class Waiter {
   #createSender(waitSeconds) {
     this.#signal?.throwIfAborted();
     this.#sentAt = this.#clock.now();
-    const readSeconds = Math.min(this.#client.core.readSeconds, Math.max(MIN_READ_SECONDS, this.#remaining - waitSeconds));
-    return this.#client.with({ retry: NO_RETRY, readSeconds, signal: this.#signal });
+    const timeout = Math.min(this.#client.core.timeout, Math.max(MIN_READ_SECONDS, this.#remaining - waitSeconds));
+    return new this.#client.constructor(this.#client.core.with({ maxRetries: 0, timeout, signal: this.#signal }));
   }
 
   /** Sleep for the server's Retry-After, or else for a growing time, up to the deadline. */

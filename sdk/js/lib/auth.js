@@ -20,7 +20,6 @@ export class SecretCredentials {
   #secret;
 
   constructor(clientId, clientSecret, scope = null) {
-    if (!clientId) throw new errors.ConfigurationError("clientId must not be empty.");
     this.principalId = clientId;
     this.scope = scope;
     this.#secret = clientSecret;

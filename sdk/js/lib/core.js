@@ -1,6 +1,6 @@
 /** The request pipeline behind every Client method: add a token and a signature, send, and retry. */
 import { CallbackCredentials, SecretCredentials, TokenCache } from "./auth.js";
-import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
+import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import {
   addHeaders,
@@ -12,11 +12,16 @@ import {
   proxyLimitError,
   send,
 } from "./http.js";
+import { checkNames, checkRange, toFields } from "./options.js";
 import { platform } from "./platform.js";
 import { RequestSigner } from "./signing.js";
 import { LazyState } from "./state.js";
-import { DEFAULT_RETRY, NO_RETRY, requestRetryDelay, systemClock } from "./timing.js";
+import { DEFAULT_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
+const OPTIONS = `baseUrl clientId clientSecret token timeout maxRetries scope agentId sign state stateDir traceparent
+  proxy caFile fetch`.split(/\s+/);
+/** A longer timeout was probably meant in milliseconds. */
+const MAX_TIMEOUT_SECONDS = 900;
 const MAX_SIGNATURE_RETRIES = 3;
 /** After this long, an attempt's token or signature may have expired while the machine slept. */
 const STALE_ATTEMPT_SECONDS = 60;
@@ -32,8 +37,14 @@ export class ClientCore {
   }
 
   /** Build the core from the options of `new Client()`. Tests can also pass `clock` and `random`. */
-  static fromOptions({ url, clientId, clientSecret, token, scope, agentId, ...options }) {
-    if (Boolean(token) === Boolean(clientSecret)) {
+  static fromOptions(given) {
+    const { clock = systemClock, random = Math.random, ...options } = given;
+    checkNames("Client", OPTIONS, isObject(given) ? options : given);
+    const { token, scope, agentId, timeout = 15, maxRetries = DEFAULT_RETRY, traceparent } = options;
+    const baseUrl = parseBaseUrl(readSetting(options, "baseUrl", "RESTANTE_URL"));
+    const clientId = token ? options.clientId : readSetting(options, "clientId", "RESTANTE_CLIENT_ID");
+    const clientSecret = token ? options.clientSecret : readSetting(options, "clientSecret", "RESTANTE_CLIENT_SECRET");
+    if (token && clientSecret) {
       throw new errors.ConfigurationError("Pass either clientId and clientSecret, or agentId and token.");
     }
     if (options.fetch && (options.proxy || options.caFile)) {
@@ -47,7 +58,6 @@ export class ClientCore {
         );
       }
     }
-    const baseUrl = parseBaseUrl(url);
     const credentials = token
       ? new CallbackCredentials(agentId ?? clientId ?? "", token)
       : new SecretCredentials(clientId, clientSecret, scope);
@@ -59,12 +69,9 @@ export class ClientCore {
       credentials,
       isAgent,
       agentId: agentId ?? (isAgent ? principalId : null),
-      traceparent: checkTraceparent(options.traceparent ?? null),
-      causedBy: undefined,
-      retry: options.retry ?? DEFAULT_RETRY,
-      readSeconds: options.readSeconds ?? 15,
-      random: options.random ?? Math.random,
-      clock: options.clock ?? systemClock,
+      ...checkOverrides({ timeout, maxRetries, traceparent }),
+      random,
+      clock,
       fetch: addHeaders(fetch, baseUrl, platform.environment().RESTANTE_HEADERS),
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
@@ -74,11 +81,6 @@ export class ClientCore {
   }
 
   with(overrides) {
-    checkTraceparent(overrides.traceparent ?? null);
-    const { causedBy = null } = overrides;
-    if (causedBy !== null && typeof causedBy !== "string" && !causedBy.event) {
-      throw new errors.ConfigurationError("causedBy must be a handler's delivery, an event ID or null.");
-    }
     return new ClientCore({ ...this, ...overrides });
   }
 
@@ -122,7 +124,6 @@ export class ClientCore {
    * @param {object} [options] `query`, `body`, `headers`, `signal`, and the following.
    * @param {string} [options.scope] The token scope. A scope that ends in "?" is dropped if it is not granted.
    * @param {string} [options.expects] A field that every successful response has. A captive portal's JSON lacks it.
-   * @param {number} [options.waitSeconds] The length of a long poll, which is added to the timeout.
    * @param {boolean} [options.stream] Expect an event stream, and leave its body unread.
    * @param {boolean} [options.probeOn413] After a proxy's 413, test whether the size of the body is the cause.
    * @returns {Promise<object>} The successful response, as returned by send().
@@ -178,7 +179,7 @@ export class ClientCore {
     for (;;) {
       const { response, networkError } = await this.#send({
         method: "POST",
-        timeoutSeconds: this.readSeconds,
+        timeoutSeconds: this.timeout,
         ...request,
       });
       if (response && isJsonSuccess(response, expects)) return response;
@@ -202,7 +203,7 @@ export class ClientCore {
     let mayHaveSucceeded = false;
     return async (error, wasReplayed = false) => {
       attempt += 1;
-      const delay = requestRetryDelay(this.retry, attempt, error, { waitedSeconds, random: this.random });
+      const delay = requestRetryDelay(this.maxRetries, attempt, error, { waitedSeconds, random: this.random });
       if (delay === null) {
         if (error instanceof errors.ApiError) error.retried = mayHaveSucceeded || wasReplayed;
         throw error;
@@ -216,7 +217,7 @@ export class ClientCore {
   /** Return whether a small request reaches the server. An empty settle request has no effect. */
   async #probeServer() {
     try {
-      await this.with({ retry: NO_RETRY }).request("POST", `${this.agentPath}/inbox/settle`, {
+      await this.with({ maxRetries: 0 }).request("POST", `${this.agentPath}/inbox/settle`, {
         body: {},
         expects: "results",
       });
@@ -227,8 +228,10 @@ export class ClientCore {
     return true;
   }
 
-  #buildRequest(method, path, { query = {}, body, headers: extraHeaders, waitSeconds = 0, stream, signal = this.signal }) {
-    const search = new URLSearchParams(omitNulls(query)).toString(); // Arrays become comma-separated values.
+  #buildRequest(method, path, { query, body, headers: extraHeaders, stream, signal = this.signal }) {
+    const fields = toFields(query);
+    const waitSeconds = Number((body ?? fields).wait_seconds ?? 0); // A long poll adds to the timeout.
+    const search = new URLSearchParams(fields).toString(); // Arrays become comma-separated values.
     const url = this.baseUrl + path + (search && `${path.includes("?") ? "&" : "?"}${search}`);
     const json = body === undefined ? undefined : JSON.stringify(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
     const ownTrace = typeof this.traceparent === "function" ? this.traceparent() : this.traceparent;
@@ -239,7 +242,7 @@ export class ClientCore {
       "content-type": json && "application/json",
       traceparent: [ownTrace, this.delivery?.traceparent].find(isTraceparent),
     });
-    return { method, url, headers, body: json, timeoutSeconds: this.readSeconds + waitSeconds, stream, signal };
+    return { method, url, headers, body: json, timeoutSeconds: this.timeout + waitSeconds, stream, signal };
   }
 }
 
@@ -253,11 +256,31 @@ function mayHaveTakenEffect(error) {
   return !(error instanceof errors.Overloaded || error instanceof errors.RateLimited);
 }
 
-function checkTraceparent(value) {
-  if (value === null || typeof value === "function" || isTraceparent(value)) return value;
+/** Return an option, or else its environment variable. Throws if both are missing. */
+function readSetting(options, name, variable) {
+  const value = options[name] ?? platform.environment()[variable];
+  if (value) return value;
   throw new errors.ConfigurationError(
-    `${JSON.stringify(value)} is not a traceparent. Use the form 00-<32 hex digits>-<16 hex digits>-01.`,
+    `Set ${variable} in the environment, or pass ${name}. For the demo server, run \`source instance/demo-agent.env\`.`,
   );
+}
+
+/** Check the options of withOptions(), and return those that are defined. */
+export function checkOverrides(options = {}) {
+  checkNames("withOptions", ["timeout", "maxRetries", "traceparent", "causedBy"], options);
+  const { timeout, maxRetries = 0, traceparent, causedBy } = options;
+  if (timeout !== undefined) checkRange("timeout, in seconds,", timeout, 0.001, MAX_TIMEOUT_SECONDS);
+  if (isObject(maxRetries)) checkNames("maxRetries", Object.keys(DEFAULT_RETRY), maxRetries);
+  else checkRange("maxRetries", maxRetries, 0);
+  if (causedBy != null && typeof causedBy !== "string" && !causedBy.event) {
+    throw new errors.ConfigurationError("causedBy must be a handler's delivery, an event ID or null.");
+  }
+  if (traceparent != null && typeof traceparent !== "function" && !isTraceparent(traceparent)) {
+    throw new errors.ConfigurationError(
+      `${JSON.stringify(traceparent)} is not a traceparent. Use the form 00-<32 hex digits>-<16 hex digits>-01.`,
+    );
+  }
+  return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
 }
 
 /** Return the origin of the server's URL. Plain HTTP is allowed only on loopback, because requests carry secrets. */

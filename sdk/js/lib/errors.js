@@ -52,6 +52,14 @@ export class AskFailed extends RestanteError {
   }
 }
 
+/** The reason of a delivery's aborted signal. */
+export class Stopped extends RestanteError {
+  constructor(reason) {
+    super(`The handler must stop: ${reason}.`);
+    this.reason = reason;
+  }
+}
+
 export class OAuthError extends RestanteError {
   constructor(error, description = "", status = 400) {
     super(description ? `${description} [${error}]` : error);
@@ -61,13 +69,14 @@ export class OAuthError extends RestanteError {
 export class InvalidClient extends OAuthError {}
 export class InvalidScope extends OAuthError {}
 
+const toList = (value) => (Array.isArray(value) ? value.filter(Boolean) : []);
+
 /** Return a sentence for each invalid field, for the rejected recipients, and for each failed part of a turn. */
 function describeCauses({ errors, recipients, failures } = {}) {
-  const objects = (list) => (Array.isArray(list) ? list.filter(Boolean) : []);
   return [
-    ...objects(errors).map(({ pointer = "", detail = "" }) => `${pointer} ${detail}`.trim().replace(/\.?$/, ".")),
-    ...(objects(recipients).length ? [`Recipients: ${recipients.join(", ")}.`] : []),
-    ...objects(failures).flatMap(({ part, index, problem }) => [
+    ...toList(errors).map(({ pointer = "", detail = "" }) => `${pointer} ${detail}`.trim().replace(/\.?$/, ".")),
+    ...(toList(recipients).length ? [`Recipients: ${recipients.join(", ")}.`] : []),
+    ...toList(failures).flatMap(({ part, index, problem }) => [
       `${part}[${index}]: ${problem?.detail ?? ""}`,
       ...describeCauses({ recipients: problem?.recipients }),
     ]),
@@ -90,18 +99,9 @@ export class ApiError extends RestanteError {
     const text = explainUnknownFields([summary, ...describeCauses(problem.fields)].join(" "));
     super(`${text} [${problem.slug}${request}]`);
     this.problem = problem;
-  }
-
-  get status() {
-    return this.problem.status;
-  }
-
-  get slug() {
-    return this.problem.slug;
-  }
-
-  get retryAfterSeconds() {
-    return this.problem.retry_after_seconds;
+    this.status = problem.status;
+    this.slug = problem.slug;
+    this.retryAfterSeconds = problem.retry_after_seconds;
   }
 
   member(name) {
@@ -112,41 +112,28 @@ export class ApiError extends RestanteError {
 export class BadRequest extends ApiError {}
 
 export class ValidationFailed extends ApiError {
-  get errors() {
-    const value = this.member("errors");
-    return Array.isArray(value) ? value : [];
-  }
+  errors = toList(this.member("errors"));
 }
 export class RecipientRefused extends ValidationFailed {
-  get recipients() {
-    return this.member("recipients") ?? [];
-  }
+  recipients = this.member("recipients") ?? [];
 }
 export class IdempotencyKeyReused extends ValidationFailed {}
 export class Unauthenticated extends ApiError {}
 export class Forbidden extends ApiError {}
 
 export class InsufficientScope extends Forbidden {
-  get requiredScope() {
-    return this.member("required_scope");
-  }
+  requiredScope = this.member("required_scope");
 }
 
 export class NotFound extends ApiError {}
 export class Conflict extends ApiError {}
 
 export class StaleClaim extends Conflict {
-  get reason() {
-    return this.member("reason") ?? "";
-  }
-
-  get currentGeneration() {
-    return this.member("current_generation");
-  }
+  reason = this.member("reason") ?? "";
+  currentGeneration = this.member("current_generation");
 }
 export class EventFinal extends Conflict {}
 
-/** This client already has a schedule with this name. Use `updateSchedule`. */
 export class ScheduleExists extends Conflict {}
 
 export class IdempotencyInFlight extends Conflict {
@@ -154,10 +141,7 @@ export class IdempotencyInFlight extends Conflict {
 }
 
 export class TurnConflict extends Conflict {
-  get failures() {
-    const value = this.member("failures");
-    return Array.isArray(value) ? value : [];
-  }
+  failures = toList(this.member("failures"));
 
   get isStale() {
     // A release also fails if its question cannot be published.
@@ -167,33 +151,17 @@ export class TurnConflict extends Conflict {
 }
 
 export class CursorGone extends ApiError {
-  get reason() {
-    return this.member("reason") ?? "";
-  }
-
-  get lost() {
-    return this.member("lost");
-  }
-
-  get head() {
-    return this.member("head") ?? 0;
-  }
-
-  get epoch() {
-    return this.member("epoch") ?? "";
-  }
-
-  get stateUrl() {
-    return this.member("state_url");
-  }
+  reason = this.member("reason") ?? "";
+  lost = this.member("lost");
+  head = this.member("head") ?? 0;
+  epoch = this.member("epoch") ?? "";
+  stateUrl = this.member("state_url");
 }
 
 export class RevisionGone extends ApiError {}
 
 export class VersionConflict extends ApiError {
-  get currentVersion() {
-    return this.member("current_version");
-  }
+  currentVersion = this.member("current_version");
 }
 export class PayloadTooLarge extends ApiError {}
 
@@ -202,9 +170,7 @@ export class RateLimited extends ApiError {
 }
 
 export class InboxFull extends ApiError {
-  get recipients() {
-    return this.member("recipients") ?? [];
-  }
+  recipients = this.member("recipients") ?? [];
 }
 
 export class ServerError extends ApiError {

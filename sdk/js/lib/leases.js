@@ -2,7 +2,8 @@
 import { isObject, jsonSize, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { isTraceparent } from "./http.js";
-import { NO_RETRY, uniform } from "./timing.js";
+import { checkNames } from "./options.js";
+import { uniform } from "./timing.js";
 
 const MAX_PROGRESS_BYTES = 4 * 1024;
 const MAX_RENEW_BATCH = 100;
@@ -21,13 +22,11 @@ const EVENT_FIELDS = `event_id sequence_number project type title priority corre
 
 /** Return a run report within the server's limits, so that it cannot fail an ack. Long texts are shortened. */
 function checkRun(report) {
-  if (!isObject(report)) throw new TypeError("run must be an object or null.");
   const cut = (text, limit) => text.slice(0, limit).replaceAll(/\p{Surrogate}/gu, "\uFFFD");
-  const run = omitNulls(report);
+  const run = omitNulls(checkNames("run", Object.keys(RUN_FIELDS), report));
   for (const [name, value] of Object.entries(run)) {
-    if (!Object.hasOwn(RUN_FIELDS, name)) throw new TypeError(`run takes { ${Object.keys(RUN_FIELDS).join(", ")} }, not ${name}.`);
     const [type, isValid] = RUN_FIELDS[name];
-    if (!isValid(value)) throw new TypeError(`run.${name} must be ${type}.`);
+    if (!isValid(value)) throw new errors.ConfigurationError(`run.${name} must be ${type}.`);
     if (isText(value)) run[name] = cut(value, 200) || undefined;
     if (Array.isArray(value)) run[name] = value.filter(Boolean).slice(0, 20).map((tool) => cut(tool, 100));
   }
@@ -42,23 +41,15 @@ const isAmount = (value) => typeof value === "number" && value >= 0 && value <= 
 const COUNT = ["an integer from 0 to 1e12", (value) => Number.isInteger(value) && isAmount(value)];
 const RUN_FIELDS = {
   step: ["a string", isText],
-  since_generation: COUNT,
+  sinceGeneration: COUNT,
   turns: COUNT,
-  input_tokens: COUNT,
-  output_tokens: COUNT,
-  cost_usd: ["a number from 0 to 1e12", isAmount],
-  session_id: ["a string", isText],
-  denied_tools: ["an array of strings", (value) => Array.isArray(value) && value.every(isText)],
+  inputTokens: COUNT,
+  outputTokens: COUNT,
+  costUsd: ["a number from 0 to 1e12", isAmount],
+  sessionId: ["a string", isText],
+  deniedTools: ["an array of strings", (value) => Array.isArray(value) && value.every(isText)],
   skipped: ["a boolean", (value) => typeof value === "boolean"],
 };
-
-/** The reason of a delivery's aborted signal. */
-export class Stopped extends errors.RestanteError {
-  constructor(reason) {
-    super(`The handler must stop: ${reason}.`);
-    this.reason = reason;
-  }
-}
 
 /** A claimed event, as passed to the handler. types/agent.d.ts documents the public members. */
 export class Delivery {
@@ -83,6 +74,9 @@ export class Delivery {
 
   constructor(event, clock) {
     this.event = event;
+    this.signal = this.#controller.signal;
+    this.answer = event.answer ?? null;
+    this.orderingGap = event.ordering_gap ?? 0;
     this.#firstGeneration = event.claim_generation;
     this.earlierReleases = Math.max(0, event.claim_generation - event.attempts - (event.answer ? 1 : 0));
     this.progress = event.progress ?? null;
@@ -104,20 +98,8 @@ export class Delivery {
     }
   }
 
-  get signal() {
-    return this.#controller.signal;
-  }
-
   get generation() {
     return this.event.claim_generation;
-  }
-
-  get answer() {
-    return this.event.answer ?? null;
-  }
-
-  get ordering_gap() {
-    return this.event.ordering_gap ?? 0;
   }
 
   get fence() {
@@ -138,7 +120,7 @@ export class Delivery {
   }
 
   set run(report) {
-    const since = this.generation === this.#firstGeneration ? {} : { since_generation: this.#firstGeneration };
+    const since = this.generation === this.#firstGeneration ? {} : { sinceGeneration: this.#firstGeneration };
     this.#run = report === null ? null : Object.freeze({ ...checkRun(report), ...since });
   }
 
@@ -148,7 +130,7 @@ export class Delivery {
   }
 
   throwIfStopped() {
-    if (this.stopped) throw new Stopped(this.stopReason);
+    if (this.stopped) throw new errors.Stopped(this.stopReason);
   }
 
   /** Store progress, to be sent with the next renewal or before the event is settled. */
@@ -172,7 +154,7 @@ export class Delivery {
   stop(reason) {
     if (this.stopReason !== null && reason !== "lease_lost") return;
     this.stopReason = reason;
-    this.#controller.abort(new Stopped(reason));
+    this.#controller.abort(new errors.Stopped(reason));
   }
 }
 
@@ -191,8 +173,8 @@ export class LeaseRenewer {
   constructor(worker) {
     this.#worker = worker;
     // A short timeout and no retries, so that a request that hangs leaves time for the next one.
-    const readSeconds = Math.max(1, Math.min(10, worker.options.leaseSeconds / 10));
-    this.#client = worker.client.with({ retry: NO_RETRY, readSeconds });
+    const timeout = Math.max(1, Math.min(10, worker.options.leaseSeconds / 10));
+    this.#client = worker.client.withOptions({ maxRetries: 0, timeout });
   }
 
   get size() {
@@ -330,11 +312,11 @@ export class LeaseRenewer {
     const worker = this.#worker;
     const listHeld = () => this.#activeLeases().flatMap(({ delivery }) => (delivery.claimId === claimId ? [delivery] : []));
     const generations = Object.fromEntries(listHeld().map(({ event, generation }) => [event.event_id, generation]));
-    const options = { consumer: worker.consumer, lease_seconds: worker.options.leaseSeconds };
+    const options = { consumer: worker.consumer, leaseSeconds: worker.options.leaseSeconds };
     const sentAt = worker.clock.now();
     let claim;
     try {
-      claim = await this.#client.resume(claimId, generations, { ...options, running: this.listRunning(claimId) });
+      claim = await this.#client.leases.resume(claimId, generations, { ...options, running: this.listRunning(claimId) });
     } catch (error) {
       return this.#onFailure(error, listHeld(), sentAt);
     }
@@ -356,14 +338,14 @@ export class LeaseRenewer {
     this.#worker.log.info(`Resumed event_id=${event_id} generation=${claim_generation}`);
     Object.assign(delivery.event, { claim_generation, fence });
     delivery.claimId = claim.claim_id;
-    if (delivery.run) delivery.run = { ...delivery.run }; // Send it again, with since_generation.
+    if (delivery.run) delivery.run = { ...delivery.run }; // Send it again, with sinceGeneration.
     this.add(delivery, claim.sent_at, lease_remaining_ms / 1000);
   }
 
   /** Renew one lease and send its unsent progress. API errors are logged, not thrown. */
   async renew(delivery) {
     const { event, generation, unsentProgress: progress, unsentRun: run } = delivery;
-    const options = { lease_seconds: this.#worker.options.leaseSeconds, progress, run };
+    const options = { leaseSeconds: this.#worker.options.leaseSeconds, progress, run };
     const sentAt = this.#worker.clock.now();
     try {
       const response = await this.#client.renew(event.event_id, generation, options);
@@ -382,15 +364,15 @@ export class LeaseRenewer {
   async #renewBatch(deliveries) {
     const sentAt = this.#worker.clock.now();
     const renew = deliveries.map(({ event, generation, unsentProgress, unsentRun }) => ({
-      event_id: event.event_id,
-      claim_generation: generation,
-      lease_seconds: this.#worker.options.leaseSeconds,
+      eventId: event.event_id,
+      claimGeneration: generation,
+      leaseSeconds: this.#worker.options.leaseSeconds,
       progress: unsentProgress ?? undefined,
       run: unsentRun ?? undefined,
     }));
     let results;
     try {
-      results = await this.#client.settle({ renew });
+      results = await this.#client.leases.settle({ renew });
     } catch (error) {
       if (!errors.isContentError(error)) return this.#onFailure(error, deliveries, sentAt);
       // One delivery's progress is invalid. Renew separately, so that it does not block the others.

@@ -21,7 +21,7 @@ const SHORTEST_DELAY_SECONDS = 1e-6;
  * workers soonest.
  */
 export const releaseUnstarted = ({ claim_generation, attempts }) =>
-  new Release(claim_generation > attempts ? { delay_seconds: SHORTEST_DELAY_SECONDS } : {});
+  new Release(claim_generation > attempts ? { delaySeconds: SHORTEST_DELAY_SECONDS } : {});
 
 /** Decides the `prefetch` of each claim, from the size of the previous claim and the time that recent handlers took. */
 export class PrefetchSize {

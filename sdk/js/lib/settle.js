@@ -2,15 +2,15 @@
  * Settling an event. An outcome is an Ack, Release, Reject or Turn. outcomeOfResult() and outcomeOfError() derive it
  * from what a handler returned or threw, and the Settler sends it to the server, in a batch if possible.
  */
-import { fillIn, parseResults } from "./client.js";
-import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
+import { fillIn, parseResults } from "./requests.js";
+import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import { shortenError, TRUNCATED } from "./error_text.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { PROXY_LIMIT } from "./http.js";
-import { Stopped } from "./leases.js";
+import { checkNames, toFields } from "./options.js";
 import { toPublication, toQuestion } from "./publication.js";
-import { NO_RETRY, retryDelay } from "./timing.js";
+import { retryDelay } from "./timing.js";
 
 /** How long an outcome waits for a claim to carry it. This leaves time to send it within 100 ms. */
 const MAX_QUEUE_SECONDS = 0.07;
@@ -41,11 +41,10 @@ export class Ack {
   }
 }
 
-/** Returns the event to the inbox (nack). The attempt counts only if `error` is set. */
+/** Returns the event to the inbox (nack). The attempt does not count. */
 export class Release {
   constructor(options = {}) {
-    const { delay_seconds = null, error = null } = checkOptions("Release", options, ["delay_seconds", "error"]);
-    Object.assign(this, { delay_seconds, error });
+    this.delaySeconds = checkOptions("Release", options, ["delaySeconds"]).delaySeconds ?? null;
   }
 }
 
@@ -76,11 +75,16 @@ export class Turn {
 /** Thrown by a handler to fail the attempt with a specific error code. */
 export class AttemptFailed extends errors.RestanteError {
   constructor(code, message = "", options = {}) {
-    checkOptions("AttemptFailed", options, ["outcome", "delay_seconds", "reference"]);
-    const { outcome, delay_seconds = null, reference } = options;
+    checkOptions("AttemptFailed", options, ["outcome", "delaySeconds", "reference"]);
+    const { outcome, delaySeconds = null, reference } = options;
     super(message ? `${code}: ${message}` : code);
     this.failure = buildFailure(code, message, outcome, reference);
-    this.delay_seconds = delay_seconds;
+    this.delaySeconds = delaySeconds;
+  }
+
+  /** Return the `error` field of a release. */
+  toJSON() {
+    return this.failure;
   }
 }
 
@@ -112,27 +116,21 @@ export const leaseOutcome = (outcome) =>
 
 /** The type of each option. The server validates the values. */
 const OPTION_TYPES = {
-  delay_seconds: ["a number", Number.isFinite],
-  error: ["an object", isObject],
+  delaySeconds: ["a number", Number.isFinite],
   outcome: ["a string", (value) => typeof value === "string"],
   reference: ["a string or a number", (value) => ["string", "number"].includes(typeof value)],
   ack: ["a result or an Ack", (value) => isResultOrAck(instantiateOutcome(value))],
-  release: ["a Release", (value) => value instanceof Release],
+  release: ["a Release, an Ask, an AttemptFailed or an Outage", (value) => value instanceof Release || isFailure(value)],
   reject: ["a Reject", (value) => value instanceof Reject],
   publish: ["an array", Array.isArray],
   memory: ["an object or an array", (value) => typeof value === "object"],
 };
 
-/** Return `options`. Throws a TypeError for an unknown or mistyped option, which would otherwise be ignored. */
+/** Return `options`. Throws for an unknown or mistyped option, which would otherwise be ignored. */
 function checkOptions(className, options, names) {
-  const usage = `${className} takes { ${names.join(", ")} }`;
-  if (!isObject(options)) throw new TypeError(`${usage}.`);
-  for (const [name, value] of Object.entries(options)) {
-    if (!names.includes(name)) throw new TypeError(`${usage}, not ${name}.`);
+  for (const [name, value] of Object.entries(omitNulls(checkNames(className, names, options)))) {
     const [type, isValid] = OPTION_TYPES[name];
-    if (value !== null && value !== undefined && !isValid(value)) {
-      throw new TypeError(`The ${name} option of ${className} must be ${type}.`);
-    }
+    if (!isValid(value)) throw new errors.ConfigurationError(`The ${name} option of ${className} must be ${type}.`);
   }
   return options;
 }
@@ -151,7 +149,7 @@ export class Settler {
 
   constructor(worker) {
     this.#worker = worker;
-    this.#client = worker.client.with({ retry: NO_RETRY });
+    this.#client = worker.client.withOptions({ maxRetries: 0 });
   }
 
   get queued() {
@@ -230,7 +228,7 @@ export class Settler {
     if (batch.length && claimError?.retryAfterSeconds) await this.#backOff(claimError, 0, allMustStop);
     for (let failures = 0; batch.length; failures += 1) {
       try {
-        const results = await this.#client.settle(await this.#prepare(batch));
+        const results = await this.#client.leases.settle(await this.#prepare(batch));
         this.#worker.downtime.recordSuccess();
         return this.#applyResults(batch, results, { isRetry: failures > 0 || claimError !== null });
       } catch (error) {
@@ -378,11 +376,8 @@ const wasAppliedEarlier = (outcome, error) =>
   error.reason === { release: "released", reject: "quarantined" }[operationOf(outcome)];
 
 /** Return an Ack, Release or Reject as an item of a batch or a turn. */
-const settlementItem = ({ event: { event_id, claim_generation }, run }, settlement) => ({
-  event_id,
-  claim_generation,
-  ...omitNulls({ ...settlement, run }),
-});
+const settlementItem = ({ event: { event_id, claim_generation }, run }, settlement) =>
+  toFields({ event_id, claim_generation, ...settlement, run });
 
 /** Make the request for one outcome. */
 function sendOutcome(client, { event, run }, outcome) {
@@ -394,7 +389,7 @@ function sendOutcome(client, { event, run }, outcome) {
   if (outcome.memory.length) parts.memory = outcome.memory;
   if (outcome.publish.length) parts.publish = outcome.publish;
   // The key identifies the claim, so a retried turn is applied once.
-  return client.turn(parts, { projects: [project], idempotencyKey: `turn-${event_id}-${claim_generation}` });
+  return client.leases.turn(parts, { projects: [project], idempotencyKey: `turn-${event_id}-${claim_generation}` });
 }
 
 function summaryKey(outcome) {
@@ -455,12 +450,8 @@ export function outcomeOfResult(delivery, returned, log) {
     return new Reject(shorten(result.reason, MAX_REASON_LENGTH) || "The handler rejected the event.");
   }
   if (result instanceof Release) {
-    const { delay_seconds, error } = result;
-    if (delay_seconds === null && !error && delivery.stopReason === null) {
-      return new Release({ delay_seconds: Math.min(2 ** delivery.earlierReleases, MAX_RELEASE_SECONDS) });
-    }
-    const failure = error && buildFailure(error.code, error.message, error.outcome, error.reference);
-    return new Release({ delay_seconds, error: failure && withTrace(failure, error.trace) });
+    const backoff = delivery.stopReason === null ? Math.min(2 ** delivery.earlierReleases, MAX_RELEASE_SECONDS) : null;
+    return new Release({ delaySeconds: result.delaySeconds ?? backoff });
   }
   try {
     return new Ack(toJsonValue(result instanceof Ack ? result.result : result, "result"));
@@ -501,31 +492,31 @@ function outcomeOfThrownOutcome(delivery, outcome, log) {
 
 function classifyThrown(delivery, error, outageErrors) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
-  const isAbort = error instanceof Stopped || error?.name === "AbortError";
+  const isAbort = error instanceof errors.Stopped || error?.name === "AbortError";
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
-  const loop = findLoopError(error);
+  const loop = listCauses(error).find((item) => item instanceof errors.AskFailed && item.isLoop);
   // A retry would ask again, which multiplies the work at every level of the chain.
   if (loop) return new Reject(shorten(loop.reason, MAX_REASON_LENGTH));
   const release = releaseForOutage(error, outageErrors);
   if (release) return release;
-  if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
+  if (error instanceof AttemptFailed) return buildRelease({ delaySeconds: error.delaySeconds, error: error.failure });
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
 }
 
 /**
- * Return a Release if `error` is an outage or an AggregateError that contains one, or else null. Its `delay_seconds` is
+ * Return a Release if `error` is an outage or an AggregateError that contains one, or else null. Its `delaySeconds` is
  * the wait that the handler asked for.
  */
 function releaseForOutage(error, outageErrors) {
   const found = new Set([error]);
   const releases = [];
   for (const item of found) {
-    if (item instanceof AttemptFailed || item instanceof Stopped) continue;
+    if (item instanceof AttemptFailed || item instanceof errors.Stopped) continue;
     if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
     if (item instanceof Outage) releases.push(buildOutageRelease(item.reason, item.seconds));
     else if (outageErrors.some((type) => item instanceof type)) releases.push(buildOutageRelease(item, null));
   }
-  return releases.sort((a, b) => b.delay_seconds - a.delay_seconds)[0] ?? null;
+  return releases.sort((a, b) => b.delaySeconds - a.delaySeconds)[0] ?? null;
 }
 
 /** Correct invalid values, because an error here would use up the attempts of every event. */
@@ -533,18 +524,17 @@ function buildOutageRelease(text, seconds) {
   const wait = seconds > 0 ? Math.min(Math.max(Number(seconds), MIN_OUTAGE_SECONDS), MAX_OUTAGE_SECONDS) : null;
   const line = escapeControls(safeString(text).replace(/\s+/g, " ").trim());
   const reason = truncateEnd(line, MAX_OUTAGE_LENGTH) || "No reason was given.";
-  return Object.assign(new Release({ delay_seconds: wait }), { outage: { reason } });
+  return buildRelease({ delaySeconds: wait, outage: { reason } });
 }
 
-/** Return the AskFailed for the loop limit that `error` is or was caused by, or null. */
-function findLoopError(error) {
+/** Return a thrown value, followed by its causes and the members of each AggregateError. */
+function listCauses(error) {
   const found = new Set([error]);
   for (const item of found) {
-    if (item instanceof errors.AskFailed && item.isLoop) return item;
-    if (item instanceof Error) found.add(item.cause);
+    if (item instanceof Error || typeof item?.stack === "string") found.add(item.cause);
     if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
   }
-  return null;
+  return [...found];
 }
 
 /** Return the outcome for a handler that stopped on request: a Release, or null if the lease is lost. */
@@ -553,7 +543,7 @@ export function outcomeOfStop(delivery) {
     return failAttempt("handler_blocked", "A handler blocked the event loop for a whole lease. Use asynchronous calls.", "unknown");
   }
   // With a delay, many sleeps in a row are not a release loop.
-  if (["lease_expired", "access_denied"].includes(delivery.stopReason)) return new Release({ delay_seconds: 1e-6 });
+  if (["lease_expired", "access_denied"].includes(delivery.stopReason)) return new Release({ delaySeconds: 1e-6 });
   return ["cancel_requested", "shutdown"].includes(delivery.stopReason) ? new Release() : null;
 }
 
@@ -587,7 +577,10 @@ function rejectForResult(event, code, cause, log) {
   return new Reject(reason);
 }
 
-const failAttempt = (code, message, outcome) => new Release({ error: buildFailure(code, message, outcome) });
+/** Return the Release that the worker sends for a failure or an outage. */
+const buildRelease = (fields) => Object.assign(new Release(), fields);
+
+const failAttempt = (code, message, outcome) => buildRelease({ error: buildFailure(code, message, outcome) });
 
 /** Build the `error` of a release within the server's length limits. A stack trace keeps its exception. */
 function buildFailure(code, message, outcome, reference) {
@@ -601,15 +594,8 @@ function buildFailure(code, message, outcome, reference) {
 
 /** Return the stack of a thrown value, followed by those of its causes. A value without a stack gives "". */
 function formatTrace(error) {
-  const found = new Set([error]);
-  const stacks = [];
-  for (const item of found) {
-    if (typeof item?.stack !== "string" || stacks.length === MAX_TRACE_ERRORS) continue;
-    stacks.push(item.stack);
-    found.add(item.cause);
-    if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
-  }
-  return stacks.join("\nCaused by: ");
+  const stacks = listCauses(error).map((item) => item?.stack).filter((stack) => typeof stack === "string");
+  return stacks.slice(0, MAX_TRACE_ERRORS).join("\nCaused by: ");
 }
 
 /** Return `failure` with a stack trace, which is shortened until its JSON text fits into the server's limit. */

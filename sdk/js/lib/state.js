@@ -1,7 +1,7 @@
 /**
  * State stores, which hold an agent's finished events, inbox position, signing key and consumer names. This file has
- * the stores for memory and IndexedDB, and node_state.js has the one for files. All implement AgentState, which
- * types/client.d.ts documents.
+ * the stores for memory and IndexedDB, and node_state.js has the one for files. MemoryState shows the methods that
+ * all of them have. In the others, add() survives a killed process, and sync() makes it survive a power failure.
  */
 import { ConfigurationError } from "./errors.js";
 import { platform } from "./platform.js";
@@ -114,7 +114,9 @@ export class FinishedEvents {
 
 /** A state store that is lost when the process exits. */
 export class MemoryState {
+  /** Whether the data survives a restart. */
   persistent = false;
+  /** Whether the signing key is stored as a private JWK, and not as a CryptoKey. */
   extractable = false;
   #finished;
   #position = null;
@@ -156,10 +158,12 @@ export class MemoryState {
     this.#key = key;
   }
 
+  /** Run `callback`, which may create a key, under a lock that all users of the store share. */
   makeKey(callback) {
     return callback();
   }
 
+  /** Reserve a consumer name until free() is called. */
   async consumer(name) {
     return { name: name ?? `js-${platform.crypto.randomUUID()}`, free: () => {} };
   }

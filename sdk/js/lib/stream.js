@@ -2,7 +2,7 @@
 import { parseObject } from "./encoding.js";
 import * as errors from "./errors.js";
 import { toNetworkError, withTimeout } from "./http.js";
-import { NO_RETRY, ReconnectBackoff } from "./timing.js";
+import { ReconnectBackoff } from "./timing.js";
 
 const MAX_FRAME_LENGTH = 65_536;
 const FRAME_KINDS = ["ready", "inbox_updated", "heartbeat", "reconnect", "revoked"];
@@ -93,7 +93,7 @@ export class NotificationListener {
 
   constructor(worker) {
     this.worker = worker;
-    this.#client = worker.client.with({ retry: NO_RETRY });
+    this.#client = worker.client.withOptions({ maxRetries: 0 });
     this.#backoff = new ReconnectBackoff(worker.random);
   }
 

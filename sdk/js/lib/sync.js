@@ -4,7 +4,7 @@ import { backoffCap, retryDelay, uniform } from "./timing.js";
 
 const LONG_POLL_SECONDS = 30;
 const MEMORY_PAGE_SIZE = 1_000;
-/** How many times syncMemory() tries to read changes when their revision keeps expiring. */
+/** How many times catchUp() tries to read changes when their revision keeps expiring. */
 const MAX_SYNC_ATTEMPTS = 3;
 
 /** Yield the pages of events after `position`. types/client.d.ts documents the options. */
@@ -22,11 +22,11 @@ export async function* pages(client, { position = null, savePosition, follow = t
         gone = null;
         await savePosition?.(position);
       }
-      page = await client.read({
+      page = await client.events.list({
         ...query,
-        after_cursor: position?.cursor,
+        afterCursor: position?.cursor,
         epoch: position?.epoch,
-        wait_seconds: follow ? LONG_POLL_SECONDS : undefined,
+        waitSeconds: follow ? LONG_POLL_SECONDS : undefined,
       });
       failures = 0;
     } catch (error) {
@@ -57,7 +57,7 @@ export async function fetchCurrentState(client, gone) {
   const view = new MemoryView();
   view.replace(state);
   try {
-    await syncMemory(client, view);
+    await catchUp(client, view);
   } catch (error) {
     if (error instanceof NotFound) return state; // The server has no memory endpoint.
     throw error;
@@ -71,20 +71,20 @@ export const positionAfterGap = (gone, state) =>
 
 /** Return the first page of the state, with the memory entries of all pages. */
 async function fetchAllStatePages(client, url) {
-  const first = await client.state({ url });
+  const first = await client.inbox.state({ url });
   const view = new MemoryView();
-  for (let page = first; ; page = await client.state({ page_token: page.next_page_token })) {
+  for (let page = first; ; page = await client.inbox.state({ pageToken: page.next_page_token })) {
     view.take(page.memory ?? []);
     if (!page.next_page_token) return { ...first, memory: view.entries(), next_page_token: null };
   }
 }
 
 /** Bring a MemoryView up to date. */
-export async function syncMemory(client, view) {
+export async function catchUp(client, view) {
   if (view.revision === null) view.replace(await fetchAllStatePages(client));
   for (let attempt = 1; ;) {
     try {
-      const changes = await client.memoryList({ after_revision: view.revision, limit: MEMORY_PAGE_SIZE });
+      const changes = await client.memory.list({ afterRevision: view.revision, limit: MEMORY_PAGE_SIZE });
       view.goOn(changes);
       if (!changes.has_more) return;
     } catch (error) {

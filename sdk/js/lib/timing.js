@@ -72,7 +72,6 @@ function sleep(seconds, signal) {
 export const systemClock = { now, wall, sleep, onStep };
 
 export const DEFAULT_RETRY = { attempts: 6, budgetSeconds: 60, baseSeconds: 0.25, capSeconds: 10 };
-export const NO_RETRY = { ...DEFAULT_RETRY, attempts: 1 };
 
 const MIN_POLL_SECONDS = 1;
 const MAX_POLL_SECONDS = 300;
@@ -91,8 +90,9 @@ export function retryDelay(random, retryAfter, min, max) {
   return typeof retryAfter === "number" ? retryAfter * uniform(random, 1, 1.25) : uniform(random, min, max);
 }
 
-/** Return the delay after attempt number `attempt` of a request failed, or null if `policy` allows no retry. */
-export function requestRetryDelay(policy, attempt, error, { waitedSeconds, random }) {
+/** Return the delay after attempt number `attempt` of a request failed, or null if `maxRetries` allows no retry. */
+export function requestRetryDelay(maxRetries, attempt, error, { waitedSeconds, random }) {
+  const policy = { ...DEFAULT_RETRY, ...(typeof maxRetries === "number" ? { attempts: maxRetries + 1 } : maxRetries) };
   if (!error.retryable || attempt >= policy.attempts) return null;
   const max = Math.min(policy.capSeconds, policy.baseSeconds * 2 ** Math.min(attempt, 30));
   const delay = retryDelay(random, error.retryAfterSeconds, 0, max);

@@ -1,5 +1,5 @@
 /** The worker: Agent, the Delivery that its handler receives, and the outcomes that the handler returns. */
-import type { Client } from "./client.js";
+import type { Client, Publication, PublishOptions } from "./client.js";
 import type { CursorGone } from "./errors.js";
 import type * as wire from "./wire.js";
 
@@ -10,15 +10,11 @@ import type * as wire from "./wire.js";
  */
 export type StopReason = "lease_lost" | "lease_expired" | "access_denied" | "cancel_requested" | "shutdown";
 
-/** The error that a delivery's signal is aborted with. Let it propagate out of the handler. */
-export class Stopped extends Error {
-  readonly reason: StopReason;
-}
-
 /** A claimed event. Pass `signal` to anything that can be aborted, and check `stopped` in long loops. */
-export interface Delivery<Payload = any> extends Readonly<wire.Event<Payload>> {
+export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payload">> {
+  readonly payload: Payload;
   /** The event. `delivery.payload` is short for `delivery.event.payload`, and likewise for its other fields. */
-  readonly event: wire.ClaimedEvent<Payload>;
+  readonly event: Omit<wire.ClaimedEvent, "payload"> & { payload: Payload };
   /** The event's fencing token. It increases with every claim of this event. */
   readonly generation: number;
   /** The fencing token of the event's ordering key, or null without a key. It increases with every claim of the key. */
@@ -26,7 +22,7 @@ export interface Delivery<Payload = any> extends Readonly<wire.Event<Payload>> {
   /** The answer to the event's latest Ask, or null if it has not asked. */
   readonly answer: wire.Answer | null;
   /** How many events of the ordering key were quarantined, cancelled or expired just before this one. */
-  readonly ordering_gap: number;
+  readonly orderingGap: number;
   /** Aborted with a Stopped error when the handler must stop. */
   readonly signal: AbortSignal;
   readonly stopReason: StopReason | null;
@@ -45,8 +41,8 @@ export interface Delivery<Payload = any> extends Readonly<wire.Event<Payload>> {
   skipped: boolean;
   /** Throw Stopped if the handler must stop. */
   throwIfStopped(): void;
-  /** A report for the console, sent with the next renewal and the settlement. An invalid field throws a TypeError. */
-  run: Readonly<wire.RunReport> | null;
+  /** A report for the console, sent with the next renewal and the settlement. An invalid field throws ConfigurationError. */
+  run: Readonly<wire.ReportedRun> | null;
   /** The latest progress: from report(), or before that from an earlier attempt. */
   readonly progress: wire.JsonObject | null;
   /**
@@ -58,23 +54,27 @@ export interface Delivery<Payload = any> extends Readonly<wire.Event<Payload>> {
   report(progress: wire.JsonObject): void;
 }
 
+/** Any value that JSON can represent, including class instances and objects with `toJSON`. */
+type Result = null | boolean | number | string | object;
+
 /** Completes the event. `result` is any JSON value up to the server's payload limit, and null means no result. */
 export class Ack {
-  constructor(result?: wire.Result);
+  constructor(result?: Result);
 }
 /**
- * Returns the event to the inbox (nack), claimable after `delay_seconds`. The attempt counts only if `error` is set.
- * The constructor throws a TypeError for an unknown or mistyped option.
+ * Returns the event to the inbox (nack), claimable after `delaySeconds`. The attempt does not count.
+ * The default delay is a second, and doubles with each earlier release, up to five minutes.
+ * The constructor throws ConfigurationError for an unknown or mistyped option.
  */
 export class Release {
-  constructor(options?: { delay_seconds?: number | null; error?: wire.Failure | null });
+  constructor(options?: { delaySeconds?: number | null });
 }
 /**
  * Publishes a question to an agent or a question inbox. The event waits without a lease or an attempt, and a handler
  * then gets it again with `delivery.answer`. By default, the question is in the event's project and expires in 7 days.
  */
 export class Ask extends Release {
-  constructor(to: string, payload: wire.JsonObject, fields?: Omit<wire.Publication, "to" | "recipients" | "payload">);
+  constructor(to: string, payload: wire.JsonObject, fields?: PublishOptions);
 }
 /** Moves the event to quarantine (the dead-letter queue). `reason` is truncated to 2,000 characters. */
 export class Reject {
@@ -82,21 +82,22 @@ export class Reject {
 }
 /**
  * Settles the event, publishes events and writes memory in one transaction. Give at most one of `ack`, `release` and
- * `reject`; the default is an ack without a result. The constructor throws a TypeError for an unknown or mistyped part.
+ * `reject`; the default is an ack without a result. The constructor throws ConfigurationError for an unknown or mistyped part.
  */
 export class Turn {
   constructor(parts?: {
-    ack?: Ack | wire.Result;
-    release?: Release | null;
+    ack?: Ack | Result;
+    release?: Release | Ask | AttemptFailed | Outage | null;
     reject?: Reject | null;
-    publish?: wire.Publication[];
+    publish?: Publication[];
     /** Values by key in the event's project, or explicit writes. A null value deletes the key. */
-    memory?: { [key: string]: wire.Json } | wire.MemoryWrite[];
+    memory?: Record<string, Result> | wire.MemoryWrite[];
   });
 }
 /** Throw this from a handler to fail the attempt with `code`. Any other error uses its name as the code. */
 export class AttemptFailed extends Error {
-  constructor(code: string, message?: string, options?: { outcome?: wire.Failure["outcome"]; reference?: string; delay_seconds?: number });
+  readonly delaySeconds: number | null;
+  constructor(code: string, message?: string, options?: { outcome?: wire.LastError["outcome"]; reference?: string; delaySeconds?: number });
 }
 /**
  * Throw this from a handler when a service that it needs, such as a model provider, is down. The agent releases its
@@ -114,7 +115,7 @@ export class Outage extends Error {
 }
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
-export type HandlerResult = void | undefined | wire.Result | Ack | Ask | Release | Reject | Turn;
+export type HandlerResult = void | undefined | Result | Ack | Ask | Release | Reject | Turn;
 /** Handles one event. Throwing anything but a Release, a Reject or an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
@@ -136,6 +137,7 @@ export interface Summary {
   unsettled: number;
 }
 
+/** The options of `new Agent()`. */
 export interface AgentOptions {
   /** How many handlers run at once, from 1 to 1,000. Default: 1. */
   concurrency?: number;
@@ -167,7 +169,7 @@ export interface AgentOptions {
   /** Whether to listen to the notification stream. With false, the agent only polls. Default: true. */
   stream?: boolean;
   /** Called after a 410 and before claiming resumes. `state` is null if it could not be fetched. */
-  recovery?(gone: CursorGone, state: wire.State | null): void | Promise<void>;
+  recovery?(gone: CursorGone, state: wire.AgentState | null): void | Promise<void>;
   /** Default: warnings and errors go to the console. */
   log?: { info(text: string): void; warn(text: string): void; error(text: string): void };
 }

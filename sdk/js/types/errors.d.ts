@@ -1,6 +1,8 @@
 /** The error classes. All of them extend RestanteError. */
+import type { StopReason } from "./agent.js";
 import type { JsonObject } from "./wire.js";
 
+/** The base class of the SDK's errors. */
 export class RestanteError extends Error {
   /** Whether the same request, with the same idempotency key, may be sent again. */
   retryable: boolean;
@@ -15,6 +17,10 @@ export class UnexpectedResponse extends RestanteError {}
  */
 export class IntermediaryError extends UnexpectedResponse {
   status: number;
+}
+/** The error that a delivery's signal is aborted with. Let it propagate out of the handler. */
+export class Stopped extends RestanteError {
+  readonly reason: StopReason;
 }
 /** No response arrived. */
 export class Unreachable extends RestanteError {
@@ -93,6 +99,7 @@ export class RecipientRefused extends ValidationFailed {
 export class IdempotencyKeyReused extends ValidationFailed {}
 /** 401: Even a new token was rejected, or the request signature is invalid. */
 export class Unauthenticated extends ApiError {}
+/** 403: The client may not do this. */
 export class Forbidden extends ApiError {}
 /** 403: The token lacks `requiredScope`. */
 export class InsufficientScope extends Forbidden {
@@ -100,6 +107,7 @@ export class InsufficientScope extends Forbidden {
 }
 /** 404: The resource does not exist, or the client may not see it. */
 export class NotFound extends ApiError {}
+/** 409: The request conflicts with the state of the resource. */
 export class Conflict extends ApiError {}
 /** 409: The lease has ended, and nothing was changed. Stop working, because another consumer may hold the event. */
 export class StaleClaim extends Conflict {
@@ -109,7 +117,7 @@ export class StaleClaim extends Conflict {
 }
 /** 409: The event has already reached a final status. */
 export class EventFinal extends Conflict {}
-/** This client already has a schedule with this name. Use `updateSchedule`. */
+/** 409: This client already has a schedule with this name. Use `schedules.update`. */
 export class ScheduleExists extends Conflict {}
 /** 409: The first request with this idempotency key is still running. */
 export class IdempotencyInFlight extends Conflict {}

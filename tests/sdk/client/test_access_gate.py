@@ -42,13 +42,13 @@ MALFORMED += [f"{name}: {SECRET}" for name in ("authorization", "Host", "Proxy-A
 MISTAKES = [*MALFORMED, f"A: b\na: {SECRET}", rf"A: b\nC: {SECRET}", f"Signature: {SECRET}"]
 JAVASCRIPT = """
 import { inspect } from "node:util";
-import { Client, NO_RETRY } from "./node.js";
+import { Client } from "./node.js";
 
 for (const variables of JSON.parse(process.argv[1])) {
   Object.assign(process.env, variables);
   try {
-    const client = Client.fromEnvironment({ retry: NO_RETRY, state: "memory" });
-    await client.stats();
+    const client = new Client({ maxRetries: 0, state: "memory" });
+    await client.inbox.stats();
     for await (const frame of await client.subscribe()) break;
     console.log(JSON.stringify(`passed ${inspect([client, client.core], { depth: 9 })}`));
   } catch (error) {

@@ -18,8 +18,7 @@ pytestmark = pytest.mark.slow
 
 PUBLISH_IN_NODE = f"""
 import {{ Client }} from "{(ROOT / "sdk/js/node.js").as_uri()}";
-const {{ RESTANTE_CLIENT_ID: clientId, RESTANTE_CLIENT_SECRET: clientSecret }} = process.env;
-const client = new Client({{ url: process.env.RESTANTE_URL, clientId, clientSecret }});
+const client = new Client();
 const {{ events }} = await client.publish({{ recipients: [process.argv[1]], type: "t", payload: {{}} }});
 console.log(events[0].status);
 """

@@ -51,7 +51,7 @@ RESPONSES: dict[str, Reply] = {
 }
 NODE_WORKER = """
 import { Agent, Client } from "restante-agent";
-await new Agent(Client.fromEnvironment(), () => "done").run();
+await new Agent(new Client(), () => "done").run();
 """
 
 
@@ -234,7 +234,7 @@ anyio.run(main)
 import { Agent, Client, Turn } from "restante-agent";
 const big = "x".repeat(2_000_000);
 const results = [null, big, new Turn({ ack: big }), new Turn({ memory: { k: big } }), "small"];
-const client = Client.fromEnvironment();
+const client = new Client();
 await (await client.core.state()).add(process.env.FINISHED, big);
 const handle = ({ event }) => results[event.payload.n];
 await new Agent(client, handle, { consumer: "crashed" }).run({ untilEmpty: true });

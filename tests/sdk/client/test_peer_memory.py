@@ -22,8 +22,8 @@ def test_peer_write_asks_for_peer_memory_and_gets_no_value(
         view.take([client.memory.put(PROJECT, "python", 1, agent_id=owner.client_id)])
     assert view.entries() == ()
     program = f"""
-        const options = {{agent_id: "{owner.client_id}"}};
-        const entry = await Client.fromEnvironment().memoryPut("{PROJECT}", "node", 2, options);
+        const options = {{agentId: "{owner.client_id}"}};
+        const entry = await new Client().memory.put("{PROJECT}", "node", 2, options);
         console.log("value" in entry);
     """
     assert run_node(peer, tmp_path, program) is False
@@ -40,7 +40,7 @@ def test_own_write_returns_the_value_if_the_agent_may_read(
     with account.client() as client:
         assert client.memory.put(PROJECT, "python", 1).value == value
     program = f"""
-        const entry = await Client.fromEnvironment().memoryPut("{PROJECT}", "node", 1);
+        const entry = await new Client().memory.put("{PROJECT}", "node", 1);
         console.log(entry.value ?? null);
     """
     assert run_node(account, tmp_path, program) == value

@@ -42,11 +42,11 @@ anyio.run(main)
 make_key_fetcher(os.environ["RESTANTE_URL"])()
 """
 JAVASCRIPT = """
-import { Client, NO_RETRY } from "restante-agent";
+import { Client } from "restante-agent";
 // Stands for the Node versions and global dispatchers that send every request to the proxy.
 globalThis.fetch = () => { throw new Error("the global fetch was used"); };
-const client = Client.fromEnvironment({ retry: NO_RETRY });
-await client.stats();
+const client = new Client({ maxRetries: 0 });
+await client.inbox.stats();
 for await (const frame of await client.subscribe()) break;
 """
 

@@ -87,7 +87,7 @@ NO_PROXY_CASES = [
 ]
 JAVASCRIPT = """
 import { readFileSync } from "node:fs";
-import { Client, NO_RETRY, RestanteError } from "./node.js";
+import { Client, RestanteError } from "./node.js";
 
 const { cases, log } = JSON.parse(readFileSync(0, "utf8"));
 const countTunnels = () => readFileSync(log, "utf8").split("Established connection").length;
@@ -96,8 +96,8 @@ for (const [name, { variables, options }] of Object.entries(cases)) {
   Object.assign(process.env, variables);
   const before = countTunnels();
   try {
-    const client = new Client({ ...options, retry: NO_RETRY, state: "memory" });
-    await client.stats();
+    const client = new Client({ ...options, maxRetries: 0, state: "memory" });
+    await client.inbox.stats();
     for await (const frame of await client.subscribe()) break;
     results[name] = countTunnels() > before ? "tunnel" : "direct";
   } catch (error) {
@@ -219,7 +219,7 @@ def test_javascript_client(network: Network) -> None:
     cases = {}
     for name, case in CASES.items():
         variables, options = network.fill(case)
-        names = ("url", "clientId", "clientSecret", "proxy", "caFile")
+        names = ("baseUrl", "clientId", "clientSecret", "proxy", "caFile")
         options = dict(zip(names, options.values(), strict=True))
         cases[name] = {"variables": variables, "options": options}
     results = run_node(JAVASCRIPT, {"cases": cases, "log": str(network.log)})

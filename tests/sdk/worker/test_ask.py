@@ -20,10 +20,10 @@ RunWorker = Callable[[Account], None]
 JAVASCRIPT = """
 import { Agent, Ask, AttemptFailed, Client, Turn } from "restante-agent";
 
-await new Agent(Client.fromEnvironment(), ({ answer, payload, ordering_gap }) => {
+await new Agent(new Client(), ({ answer, payload, orderingGap }) => {
   if (answer) return [answer.status, answer.result, answer.answered_by, answer.question];
   if (payload.fail) throw new AttemptFailed("timeout", "", { reference: payload.fail });
-  if (!payload.to) return ordering_gap;
+  if (!payload.to) return orderingGap;
   const ask = new Ask(payload.to, { text: "?".repeat(payload.size ?? 1) }, { title: "Go" });
   return payload.turn ? new Turn({ release: ask }) : ask;
 }).run({ untilEmpty: true });

@@ -48,7 +48,7 @@ JAVASCRIPT = """
 import { Agent, Client } from "./node.js";
 
 for (const { url, client_id: clientId, client_secret: clientSecret } of JSON.parse(process.env.ACCOUNTS)) {
-  const client = new Client({ url, clientId, clientSecret, state: "memory" });
+  const client = new Client({ baseUrl: url, clientId, clientSecret, state: "memory" });
   new Agent(client, () => "done").run({ handleSignals: false }).catch(console.error);
 }
 """

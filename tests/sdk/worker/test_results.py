@@ -164,7 +164,7 @@ def test_javascript_results_are_stored_or_rejected(real_server: Server, tmp_path
         program = f"""
             const cycle = []; cycle.push(cycle, cycle);
             const results = [{", ".join(source for source, _ in cases)}];
-            const client = Client.fromEnvironment();
+            const client = new Client();
             await new Agent(client, ({{event}}) => results[event.payload.n]).run({{untilEmpty: true}});
             const state = await client.core.state();
             console.log(JSON.stringify(await Promise.all({rejected}.map((id) => state.find(id)))));
@@ -199,7 +199,7 @@ def test_javascript_rejects_an_oversized_result_from_before_a_crash(
         (event_id,) = publish(client)
         client.claim(consumer="crashed")
         program = f"""
-            const client = Client.fromEnvironment();
+            const client = new Client();
             await (await client.core.state()).add("{event_id}", "x".repeat({OVER_PAYLOAD_LIMIT}));
             await new Agent(client, () => "again", {{consumer: "crashed"}}).run({{untilEmpty: true}});
         """
@@ -357,7 +357,7 @@ def test_javascript_names_what_is_wrong_with_a_result(real_server: Server, tmp_p
         ids = publish(client, len(cases))
         program = f"""
             const handle = ({{event}}) => [{", ".join(cases)}][event.payload.n];
-            await new Agent(Client.fromEnvironment(), handle).run({{untilEmpty: true}});
+            await new Agent(new Client(), handle).run({{untilEmpty: true}});
         """
         run_node(account, tmp_path, program)
         for event_id, message in zip(ids, cases.values(), strict=True):
@@ -397,12 +397,12 @@ def test_progress_reaches_the_receipt_and_the_next_attempt(
 def test_javascript_progress_reaches_the_next_attempt(real_server: Server, tmp_path: Path) -> None:
     program = """
         import assert from "node:assert/strict";
-        await new Agent(Client.fromEnvironment(), (delivery) => {
+        await new Agent(new Client(), (delivery) => {
           if (delivery.progress) return delivery.progress;
           assert.throws(() => delivery.report({a: "x".repeat(4096)}), /4104 bytes/);
           assert.throws(() => delivery.report("half"), /JSON object/);
           delivery.report({step: 3});
-          return new Release({delay_seconds: 0});
+          return new Release({delaySeconds: 0});
         }).run({untilEmpty: true});
     """
     account = real_server.agent()
@@ -422,7 +422,7 @@ def test_claims_follows_all_pages(real_server: Server, tmp_path: Path) -> None:
         assert sorted(
             event.event_id for event in client.leases.list(consumer="c").events
         ) == sorted(ids)
-    program = 'console.log((await Client.fromEnvironment().claims({consumer: "c"})).events.length);'
+    program = 'console.log((await new Client().leases.list({consumer: "c"})).events.length);'
     assert run_node(account, tmp_path, program) == 20
 
 

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, ConfigurationError, InsufficientScope, NO_RETRY, ServerError, Unreachable } from "restante-agent";
+import { Agent, ConfigurationError, Unreachable } from "restante-agent";
+import { InsufficientScope, ServerError } from "restante-agent/errors";
 
 import { createFixture, networkFailure, ok, problem, recordingLog, requestBodies, runUntilEmpty } from "./support.mjs";
 
@@ -27,7 +28,7 @@ test("a finished event is acked without calling the handler again", async () => 
   fixture.inbox.before = ({ body }) => (body?.ack && lost++ < 1 ? networkFailure() : null);
   let handlerCalls = 0;
   const handler = () => ({ times: ++handlerCalls });
-  fixture.client.core.retry = NO_RETRY;
+  fixture.client.core.maxRetries = 0;
   await runUntilEmpty(fixture, handler);
   Object.assign(fixture.inbox.row(eventId), { status: "pending", result: null });
   const { summary } = await runUntilEmpty(fixture, handler);
@@ -58,7 +59,7 @@ test("stop waits for handlers and releases the events that do not finish", async
 test("abandoned leases are acked if finished, and failed otherwise", async () => {
   const fixture = createFixture();
   const ids = [fixture.inbox.publish(), fixture.inbox.publish()];
-  await fixture.client.claim({ limit: 2, consumer: "one", lease_seconds: 600 });
+  await fixture.client.claim({ limit: 2, consumer: "one", leaseSeconds: 600 });
   await fixture.state.add(ids[0], { done: 1 });
   await runUntilEmpty(fixture, () => null, { consumer: "one" });
   assert.deepEqual(fixture.inbox.row(ids[0]).result, { done: 1 });

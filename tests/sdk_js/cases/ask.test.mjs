@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, AskFailed, AskTimedOut, ConfigurationError, getDeliveryReport, Unreachable } from "restante-agent";
+import { Agent, AskFailed, AskTimedOut, Client, ConfigurationError, getDeliveryReport, Unreachable } from "restante-agent";
 
 import { createFixture, importLib, networkFailure, ok, requestBodies, runUntilEmpty, settlements } from "./support.mjs";
 
@@ -118,8 +118,8 @@ test("concurrent handlers each publish with their own cause, through any client"
   const handle = async ({ event }) => {
     await fixture.clock.sleep(4 - event.sequence_number);
     await publish(other.client, event.event_id);
-    await publish(other.client, "own", { causation_id: "own" });
-    await publish(other.client.with({ causedBy: null }));
+    await publish(other.client, "own", { causationId: "own" });
+    await publish(other.client.withOptions({ causedBy: null }));
   };
   await runUntilEmpty(fixture, handle, { concurrency: 3 });
   await publish(other.client);
@@ -133,7 +133,7 @@ async function countOverlap(options, bind = (client) => client) {
   const [fixture, other] = [createFixture(), scripted(completed(1))];
   // The question's client must not advance the worker's clock, so it waits on that clock.
   const fetch = async (...args) => fixture.clock.sleep(5).then(() => other.inbox.fetch(...args));
-  const asker = other.client.with({ fetch, clock: fixture.clock });
+  const asker = new Client(other.client.core.with({ fetch, clock: fixture.clock }));
   for (let count = 0; count < 6; count += 1) fixture.inbox.publish();
   let [running, most] = [0, 0];
   const handle = async (delivery) => {
@@ -152,9 +152,9 @@ test("waiting handlers add slots up to maxWaiting, and keep their leases", async
   assert.equal(await countOverlap({ maxWaiting: 2 }), 3);
 });
 
-test("without AsyncLocalStorage a handler passes its delivery to client.with", async (t) => {
+test("without AsyncLocalStorage a handler passes its delivery to client.withOptions", async (t) => {
   t.mock.method(platform.handlerContext, "getStore", () => undefined);
-  assert.equal(await countOverlap({ maxWaiting: 2 }, (client, causedBy) => client.with({ causedBy })), 3);
+  assert.equal(await countOverlap({ maxWaiting: 2 }, (client, causedBy) => client.withOptions({ causedBy })), 3);
 });
 
 test("a lone event is acknowledged without waiting for a batch", async () => {

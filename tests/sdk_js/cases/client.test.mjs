@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Client, ConfigurationError, NO_RETRY, StaleClaim, TimedOut } from "restante-agent";
+import { Agent, Client, ConfigurationError, StaleClaim } from "restante-agent";
+import { TimedOut } from "restante-agent/errors";
 
 import { AGENT, createFixture, networkFailure, problem } from "./support.mjs";
 
@@ -15,10 +16,10 @@ test("an unsafe URL and conflicting credentials are rejected", () => {
     "https://u:p@inbox.example",
     "x",
   ]) {
-    assert.throws(construct({ url }), ConfigurationError, url);
+    assert.throws(construct({ baseUrl: url }), ConfigurationError, url);
   }
-  assert.throws(construct({ url: "https://inbox.example", token: async () => ({}) }), /either clientId/);
-  assert.equal(construct({ url: "https://inbox.example/" })().core.baseUrl, "https://inbox.example");
+  assert.throws(construct({ baseUrl: "https://inbox.example", token: async () => ({}) }), /either clientId/);
+  assert.equal(construct({ baseUrl: "https://inbox.example/" })().core.baseUrl, "https://inbox.example");
 });
 
 test("publish is retried with the same idempotency key and respects Retry-After", async () => {
@@ -47,7 +48,7 @@ test("a retried claim returns the same events", async () => {
   inbox.publish();
   let lost = false;
   inbox.after = ({ path }, reply) => (path.endsWith("/claim") && !lost ? ((lost = true), networkFailure()) : reply);
-  const claim = await client.claim({ limit: 1, lease_seconds: 60 });
+  const claim = await client.claim({ limit: 1, leaseSeconds: 60 });
   assert.equal(claim.events.length, 1);
   assert.equal([...inbox.rows.values()].filter(({ status }) => status === "claimed").length, 1);
 });
@@ -55,7 +56,7 @@ test("a retried claim returns the same events", async () => {
 test("a release whose response was lost succeeds, but a second release is stale", async () => {
   const { inbox, client } = createFixture();
   const eventId = inbox.publish();
-  await client.claim({ limit: 1, lease_seconds: 60 });
+  await client.claim({ limit: 1, leaseSeconds: 60 });
   let lost = false;
   inbox.after = ({ path }, reply) => (path.endsWith("/release") && !lost ? ((lost = true), networkFailure()) : reply);
   assert.equal((await client.release(eventId, 1)).status, "pending");
@@ -71,25 +72,25 @@ test("a validation error is not retried and lists the invalid fields", async () 
     path.endsWith("/stats")
       ? problem(422, "validation-error", { errors: [{ pointer: "/limit", detail: "too large" }] })
       : null;
-  await assert.rejects(client.stats(), (error) => error.errors[0].pointer === "/limit");
+  await assert.rejects(client.inbox.stats(), (error) => error.errors[0].pointer === "/limit");
   assert.equal(inbox.count("/stats"), 1);
 });
 
 test("a request without a response times out", async () => {
-  const { inbox, client } = createFixture({ retry: NO_RETRY });
+  const { inbox, client } = createFixture({ maxRetries: 0 });
   const { fetch } = inbox;
   client.core.fetch = async (url, options) => {
     if (!url.endsWith("/stats")) return fetch(url, options);
     return new Promise((_, reject) => options.signal.addEventListener("abort", () => reject(options.signal.reason)));
   };
-  await assert.rejects(client.stats(), TimedOut);
+  await assert.rejects(client.inbox.stats(), TimedOut);
 });
 
-test("if_version becomes If-Match, or If-None-Match for version 0", async () => {
+test("ifVersion becomes If-Match, or If-None-Match for version 0", async () => {
   const { inbox, client } = createFixture();
   inbox.before = ({ path }) => (path.includes("/memory/") ? { status: 200, body: { version: 4 } } : null);
-  await client.memoryPut("demo", "a/b", { n: 1 }, { if_version: 3 });
-  await client.memoryPut("demo", "a/b", null, { if_version: 0, notify: true });
+  await client.memory.put("demo", "a/b", { n: 1 }, { ifVersion: 3 });
+  await client.memory.put("demo", "a/b", null, { ifVersion: 0, notify: true });
   const [, first, second] = inbox.requests;
   assert.equal(first.path, `/api/v1/agents/${AGENT}/memory/demo/a%2Fb`);
   assert.equal(first.headers["if-match"], '"3"');
@@ -104,7 +105,7 @@ test("every form of publish sends the same request and returns the event's ID", 
     [AGENT, { n: 1 }, { project: "demo", idempotencyKey: "k" }],
     [[AGENT], { n: 1 }, { project: "demo", idempotencyKey: "k" }],
     [{ ...message, to: AGENT }, { idempotencyKey: "k" }],
-    [{ ...message, recipients: AGENT, idempotencyKey: "k" }],
+    [{ ...message, recipients: AGENT }, { idempotencyKey: "k" }],
     [message, { to: AGENT, idempotencyKey: "k" }],
   ]) {
     const { inbox, client } = createFixture();
@@ -118,6 +119,30 @@ test("a mistake in a call gets an error that names the remedy", async () => {
   const { client } = createFixture();
   await assert.rejects(client.publish(AGENT, "Hello"), /payload must be an object/);
   await assert.rejects(client.publish(), /payload must be an object/);
-  await assert.rejects(client.publish(AGENT, {}, { maxAttempts: 3 }), /Write max_attempts/);
-  await assert.rejects(client.receipt({ event_id: "evt_1" }), /its event_id/);
+  await assert.rejects(client.publish([{ to: AGENT, payload: {} }]), /publishMany/);
+  await assert.rejects(client.memory.put("demo", "k", 1, { if_version: 1 }), /ifVersion.*not if_version/);
+  assert.throws(() => new Client(), /Set RESTANTE_URL/);
+  assert.throws(() => new Client({ baseURL: "https://inbox.example" }), /baseUrl.*not baseURL/);
+  assert.throws(() => createFixture({ timeout: 20_000 }), /in seconds/);
+  assert.throws(() => client.withOptions({ maxRetries: -1 }), /maxRetries must be/);
+  assert.throws(() => new Agent(client, () => {}, { lease_seconds: 5 }), /leaseSeconds.*not lease_seconds/);
+  await assert.rejects(client.receipts.get({ event_id: "evt_1" }), /its event_id/);
+});
+
+test("maxRetries counts the attempts after the first", async () => {
+  for (const [maxRetries, attempts] of [[undefined, 6], [0, 1], [2, 3], [{ attempts: 2 }, 2]]) {
+    const { inbox, client } = createFixture();
+    inbox.before = ({ path }) => (path.endsWith("/stats") ? networkFailure() : null);
+    await assert.rejects(client.withOptions({ maxRetries }).inbox.stats(), { name: "Unreachable" });
+    assert.equal(inbox.count("/stats"), attempts);
+  }
+});
+
+test("a publication's own idempotency key is sent alike alone and in a batch", async () => {
+  const { inbox, client } = createFixture();
+  const publication = { to: AGENT, project: "demo", payload: {}, idempotencyKey: "k" };
+  await client.publish(publication);
+  await client.publishMany([publication]);
+  const [alone, batch] = inbox.requests.slice(-2).map(({ body }) => body);
+  assert.deepEqual([alone.idempotency_key, batch.events], ["k", [alone]]);
 });

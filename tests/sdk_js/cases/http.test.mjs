@@ -2,19 +2,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import {
-  Agent,
-  Conflict,
-  CursorGone,
-  InboxFull,
-  IntermediaryError,
-  NO_RETRY,
-  Overloaded,
-  TurnConflict,
-  UnexpectedResponse,
-  ValidationFailed,
-  VersionConflict,
-} from "restante-agent";
+import { Agent, CursorGone, InboxFull, VersionConflict } from "restante-agent";
+import { Conflict, IntermediaryError, Overloaded, TurnConflict, UnexpectedResponse, ValidationFailed } from "restante-agent/errors";
 
 import { createFixture, ok, problem, recordingLog } from "./support.mjs";
 
@@ -31,7 +20,7 @@ const RESPONSES = {
 const PATHS = ["/oauth/token", "/claims", "/claim", "/renew", "/ack"];
 
 test("a known problem type selects the error class, and an unknown one falls back to the status", async () => {
-  const { inbox, client } = createFixture({ retry: NO_RETRY });
+  const { inbox, client } = createFixture({ maxRetries: 0 });
   const cases = {
     "cursor-gone": [410, CursorGone],
     "turn-conflict": [409, TurnConflict],
@@ -42,16 +31,16 @@ test("a known problem type selects the error class, and an unknown one falls bac
   };
   for (const [slug, [status, ErrorClass]] of Object.entries(cases)) {
     inbox.before = ({ path }) => (path.endsWith("/stats") ? problem(status, slug, { head: 1 }) : null);
-    await assert.rejects(client.stats(), (error) => error.constructor === ErrorClass && error.slug === slug);
+    await assert.rejects(client.inbox.stats(), (error) => error.constructor === ErrorClass && error.slug === slug);
   }
 });
 
 test("an HTML response and a link to another origin throw UnexpectedResponse", async () => {
-  const { inbox, client } = createFixture({ retry: NO_RETRY });
+  const { inbox, client } = createFixture({ maxRetries: 0 });
   inbox.before = ({ path }) =>
     path.endsWith("/stats") ? { status: 404, headers: { "content-type": "text/html" }, body: "<p>no" } : null;
-  await assert.rejects(client.stats(), UnexpectedResponse);
-  await assert.rejects(async () => client.state({ url: "https://elsewhere.example/state" }), UnexpectedResponse);
+  await assert.rejects(client.inbox.stats(), UnexpectedResponse);
+  await assert.rejects(async () => client.inbox.state({ url: "https://elsewhere.example/state" }), UnexpectedResponse);
   assert.ok(inbox.count("/state") === 0);
 });
 

@@ -111,7 +111,7 @@ test("a handler goes on under a resumed lease after a suspend", async (t) => {
     while (delivery.generation === 1 && delivery.stopReason === null) await new Promise(setImmediate);
     assert.deepEqual([delivery.generation, delivery.stopReason], [2, null]);
     delivery.run = { turns: 1 };
-    assert.deepEqual(delivery.unsentRun, { turns: 1, since_generation: 1 });
+    assert.deepEqual(delivery.unsentRun, { turns: 1, sinceGeneration: 1 });
   });
 });
 
@@ -184,7 +184,7 @@ test("a changed run is sent with one renewal and with the settlement", async () 
   const fixture = createFixture();
   fixture.inbox.publish();
   await runUntilEmpty(fixture, async (delivery) => {
-    assert.throws(() => (delivery.run = { cost_usd: NaN }), /run.cost_usd must be a number/);
+    assert.throws(() => (delivery.run = { costUsd: NaN }), /run.costUsd must be a number/);
     assert.throws(() => (delivery.run = { cost: 1 }), /not cost/);
     delivery.run = { step: "x".repeat(300), turns: 1 };
     await fixture.clock.sleep(100);

@@ -2,10 +2,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, MemoryState, Reject, Release } from "restante-agent";
+import { Agent, Reject, Release } from "restante-agent";
 
 import {
-  createFixture,
+  createFixture, importLib,
   createSuspendFixture,
   networkFailure,
   problem,
@@ -16,6 +16,7 @@ import {
   settlementsIn,
 } from "./support.mjs";
 
+const { MemoryState } = await importLib("state");
 /** Return a fixture whose inbox has `count` events, numbered from 1. `fields` maps a number to that event's fields. */
 function createBacklog(count, fields = {}, options = {}) {
   const fixture = createFixture(options);
@@ -265,7 +266,7 @@ test("a stale claim and an invalid outcome affect only their own events", async 
 test("after a lost response, the claim keeps its claim_id and each outcome counts once", async () => {
   const fixture = createBacklog(15);
   fixture.inbox.after = ({ body }, reply) => (body?.claim_id && body.reject ? networkFailure() : reply);
-  const outcomes = { 5: new Reject("no"), 6: new Release({ delay_seconds: 1000 }) };
+  const outcomes = { 5: new Reject("no"), 6: new Release({ delaySeconds: 1000 }) };
   const { summary } = await runUntilEmpty(fixture, ({ event }) => outcomes[event.payload.n]);
   const [lost, repeated] = requestBodies(fixture.inbox, "claim").filter(({ resume }) => !resume).slice(3);
   assert.equal(repeated.claim_id, lost.claim_id);

@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { Agent, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
+import { Agent, AttemptFailed, catchUp, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
 
 import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
 
@@ -22,7 +22,7 @@ const tempDir = await mkdtemp(join(tmpdir(), "restante-js-"));
 after(() => rm(tempDir, { recursive: true }));
 
 const createClient = ({ client_id: clientId, client_secret: clientSecret }, options = {}) =>
-  new Client({ url: ACCOUNTS.url, clientId, clientSecret, stateDir: tempDir, ...options });
+  new Client({ baseUrl: ACCOUNTS.url, clientId, clientSecret, stateDir: tempDir, ...options });
 
 test("a published event reaches the handler unchanged, and its turn is committed", async () => {
   const client = createClient(ACCOUNTS.plain);
@@ -38,8 +38,8 @@ test("a published event reaches the handler unchanged, and its turn is committed
     { log: recordingLog() },
   );
   const running = agent.run({ handleSignals: false });
-  while ((await client.stats()).streams < 1) await new Promise((resolve) => setTimeout(resolve, 50));
-  const publication = { recipients: [client.agentId], project, payload: UNUSUAL_PAYLOAD, ordering_key: "k" };
+  while ((await client.inbox.stats()).streams < 1) await new Promise((resolve) => setTimeout(resolve, 50));
+  const publication = { recipients: [client.agentId], project, payload: UNUSUAL_PAYLOAD, orderingKey: "k" };
   const published = await client.publish(publication, { idempotencyKey: "once" });
   const again = await client.publish(publication, { idempotencyKey: "once" });
   assert.equal(again.replayed, true);
@@ -47,9 +47,9 @@ test("a published event reaches the handler unchanged, and its turn is committed
   assert.deepEqual([acked, claimed], [2, 2]);
   assert.deepEqual(seen, [[UNUSUAL_PAYLOAD, 1, 1]]);
   const [{ event_id: eventId }] = published.events;
-  assert.deepEqual((await client.receipt(eventId)).result, { fence: 1 });
+  assert.deepEqual((await client.receipts.get(eventId)).result, { fence: 1 });
   const view = new MemoryView();
-  await client.catchUp(view);
+  await catchUp(client, view);
   assert.equal(view.get(project, "last").value, eventId);
   await assert.rejects(
     client.release(eventId, 1),
@@ -63,8 +63,8 @@ test("ten concurrent handlers process each ordering key in order", async () => {
   const client = createClient(ACCOUNTS.backlog, { state: "memory" });
   const numbers = Array.from({ length: 40 }, (_, n) => n);
   const recipients = [client.agentId];
-  await client.publish(
-    numbers.map((n) => ({ recipients, project, payload: { type: "n", n }, ordering_key: `k${n % 7}` })),
+  await client.publishMany(
+    numbers.map((n) => ({ recipients, project, payload: { type: "n", n }, orderingKey: `k${n % 7}` })),
   );
   const seen = [];
   const handler = ({ event }) => void seen.push(event.payload.n);
@@ -89,7 +89,7 @@ async function publishNumbers(client, count, fields = () => ({})) {
   const common = { recipients: [client.agentId], project, type: "n" };
   const numbers = Array.from({ length: count }, (_, index) => index + 1);
   const publications = numbers.map((n) => ({ ...common, payload: { n }, ...fields(n) }));
-  return (await client.publish(publications)).events.map(({ event_id }) => event_id);
+  return (await client.publishMany(publications)).events.map(({ event_id }) => event_id);
 }
 
 /** A worker that the event with n = 10 kills. Its clock stands still, so a busy machine cannot change its batches. */
@@ -112,20 +112,20 @@ for (const [account, lastChance] of [
     const { client_id: clientId, client_secret: clientSecret } = ACCOUNTS[account];
     const client = createClient(ACCOUNTS[account], { state: "memory" });
     const ids = await publishNumbers(client, 24, (n) => ({
-      max_attempts: { 10: 3, [lastChance]: 1 }[n] ?? 2,
-      backoff: { base_seconds: 0.001, max_seconds: 0.001 },
+      maxAttempts: { 10: 3, [lastChance]: 1 }[n] ?? 2,
+      backoff: { baseSeconds: 0.001, maxSeconds: 0.001 },
     }));
-    const options = JSON.stringify({ url: ACCOUNTS.url, clientId, clientSecret, stateDir: tempDir });
+    const options = JSON.stringify({ baseUrl: ACCOUNTS.url, clientId, clientSecret, stateDir: tempDir });
     const argv = ["--input-type=module", "--eval", POISONED_WORKER, options];
     const runs = Array.from({ length: 4 }, () => spawnSync(process.execPath, argv, { encoding: "utf8" }));
     const endings = runs.map(({ signal, status }) => signal ?? status);
     assert.deepEqual(endings, ["SIGKILL", "SIGKILL", "SIGKILL", 0], runs.at(-1).stderr);
     const handled = runs.flatMap(({ stdout }) => stdout.split(" ").filter(Boolean).map(Number));
     for (const [index, eventId] of ids.entries()) {
-      const actual = [(await client.event(eventId)).status, handled.filter((n) => n === index + 1).length];
+      const actual = [(await client.events.get(eventId)).status, handled.filter((n) => n === index + 1).length];
       assert.deepEqual(actual, index + 1 === 10 ? ["quarantined", 3] : ["completed", 1], `event ${index + 1}`);
     }
-    const { attempts } = await client.event(ids[12]);
+    const { attempts } = await client.events.get(ids[12]);
     assert.equal(attempts, lastChance === 20 ? 2 : 1, "Event 13 loses an attempt only if it was prefetched.");
     await client.close();
   });
@@ -134,7 +134,7 @@ for (const [account, lastChance] of [
 test("releasing an unstarted event more than 100 times does not quarantine it", async () => {
   const { releaseUnstarted } = await importLib("prefetch");
   const client = createClient(ACCOUNTS.released, { state: "memory" });
-  await publishNumbers(client, 1, () => ({ max_attempts: 1 }));
+  await publishNumbers(client, 1, () => ({ maxAttempts: 1 }));
   for (let claims = 0; claims < 102; claims += 1) {
     const [event] = (await client.claim()).events;
     const { status } = await client.release(event.event_id, event.claim_generation, releaseUnstarted(event));
@@ -167,14 +167,14 @@ for (const [name, algorithm] of [
       for (let run = 0; run < 2; run += 1) {
         const client = createClient(ACCOUNTS[name]);
         await client.publish({ recipients: [client.agentId], project, payload: { type: "n", text: "Grüße" } });
-        const { events } = await client.claim({ limit: 5, lease_seconds: 60 });
+        const { events } = await client.claim({ limit: 5, leaseSeconds: 60 });
         assert.equal(events.at(-1).producer.signed, true);
         const stream = await client.subscribe();
         for await (const { kind } of stream) {
           assert.equal(kind, "ready");
           break;
         }
-        await assert.rejects(client.event("evt_" + "0".repeat(32)), NotFound);
+        await assert.rejects(client.events.get("evt_" + "0".repeat(32)), NotFound);
         const { keys } = await client.core.json("GET", `${client.core.agentPath}/signing-keys`);
         assert.deepEqual(
           keys.map((key) => key.algorithm),
@@ -190,7 +190,7 @@ for (const [name, algorithm] of [
 test("two agents that ask each other from their handlers both finish", async () => {
   const clients = [createClient(ACCOUNTS.left), createClient(ACCOUNTS.right)];
   const [producer] = clients;
-  const { events } = await producer.publish([
+  const { events } = await producer.publishMany([
     { recipients: ["left"], type: "task", payload: { peer: "right" } },
     { recipients: ["right"], type: "task", payload: { peer: "left" } },
   ]);
@@ -207,13 +207,13 @@ test("two agents that ask each other from their handlers both finish", async () 
 
 test("the directory, assignments, reports and rooms accept names", async () => {
   const [left, right] = [createClient(ACCOUNTS.left), createClient(ACCOUNTS.right)];
-  const claimOne = async (client) => (await client.claim({ limit: 1, wait_seconds: 30 })).events[0];
+  const claimOne = async (client) => (await client.claim({ limit: 1, waitSeconds: 30 })).events[0];
   const answer = async (client, result) => {
     const event = await claimOne(client);
     await client.ack(event.event_id, event.claim_generation, { result });
     return event;
   };
-  assert.deepEqual((await left.agents({ capability: "sum" })).map(({ name }) => name), ["left", "right"]);
+  assert.deepEqual((await left.agents.list({ capability: "sum" })).map(({ name }) => name), ["left", "right"]);
   await assert.rejects(left.ask({ capability: "none" }, {}), { name: "AskFailed", status: "unroutable" });
 
   const inOrder = { candidates: ["left", "right"], policy: "in_order", timeout: 0 };
@@ -221,25 +221,25 @@ test("the directory, assignments, reports and rooms accept names", async () => {
   await left.reject(eventId, (await claimOne(left)).claim_generation, { reason: "Cannot add." });
   await answer(right, 5);
   assert.deepEqual([await left.waitForResult(eventId), await left.waitForResult(assignmentId)], [5, 5]);
-  const { assignment_id } = await left.assign({ candidates: ["right"], payload: {} });
-  assert.equal((await left.cancelAssignment(assignment_id, { reason: "No." })).state, "cancelled");
+  const { assignment_id } = await left.assignments.create({}, { candidates: ["right"] });
+  assert.equal((await left.assignments.cancel(assignment_id, { reason: "No." })).state, "cancelled");
 
   await Promise.all([left.ask("right", {}, { report: ["completed"] }), answer(right, "late")]);
   const report = await answer(left);
   assert.equal(getDeliveryReport(report).result, "late");
 
-  const { room_id } = await left.createRoom({ name: "team" });
-  await left.addRoomMember(room_id, "right");
-  await left.with({ causedBy: report.event_id }).post(room_id, "Hello");
+  const { room_id } = await left.rooms.create("team");
+  await left.rooms.addMember(room_id, "right");
+  await left.withOptions({ causedBy: report.event_id }).rooms.post(room_id, "Hello");
   const post = await answer(right);
   assert.deepEqual([post.causation_id, post.hops, getDeliveryReport(post)], [report.event_id, 1, null]);
-  assert.equal((await right.posts(room_id)).posts[0].content, "Hello");
-  assert.deepEqual((await right.rooms()).map(({ name }) => name), ["team"]);
-  await left.removeRoomMember(room_id, "right");
-  await assert.rejects(right.room(room_id), NotFound);
+  assert.equal((await right.rooms.listPosts(room_id)).posts[0].content, "Hello");
+  assert.deepEqual((await right.rooms.list()).map(({ name }) => name), ["team"]);
+  await left.rooms.removeMember(room_id, "right");
+  await assert.rejects(right.rooms.get(room_id), NotFound);
 
   const note = { recipients: ["right"], type: "note", payload: {} };
-  const publishOnce = (causedBy) => left.with({ causedBy }).publish(note, { idempotencyKey: "note" });
+  const publishOnce = (causedBy) => left.withOptions({ causedBy }).publish(note, { idempotencyKey: "note" });
   assert.equal((await publishOnce("a")).events[0].event_id, (await publishOnce("b")).events[0].event_id);
 });
 
@@ -254,22 +254,22 @@ test("a schedule is created and deleted once although responses are lost", async
   };
   const client = createClient(ACCOUNTS.left, { fetch: losingFetch, random: () => 0 });
   const event = { recipients: ["right"], type: "tick", payload: { n: 1 } };
-  const { schedule_id, next_at } = await client.createSchedule({ name: "leap", cron: "0 0 29 2 *", event });
-  assert.deepEqual((await client.schedules()).map((found) => found.schedule_id), [schedule_id]);
-  assert.equal((await client.pauseSchedule(schedule_id)).paused, true);
-  assert.equal((await client.resumeSchedule(schedule_id)).next_at, next_at);
-  assert.deepEqual((await client.schedule(schedule_id)).event.payload, event.payload);
-  const changed = await client.updateSchedule(schedule_id, { cron: "0 1 29 2 *", event: { ...event, priority: 2 } });
+  const { schedule_id, next_at } = await client.schedules.create("leap", "0 0 29 2 *", event);
+  assert.deepEqual((await client.schedules.list()).map((found) => found.schedule_id), [schedule_id]);
+  assert.equal((await client.schedules.pause(schedule_id)).paused, true);
+  assert.equal((await client.schedules.resume(schedule_id)).next_at, next_at);
+  assert.deepEqual((await client.schedules.get(schedule_id)).event.payload, event.payload);
+  const changed = await client.schedules.update(schedule_id, { cron: "0 1 29 2 *", event: { ...event, priority: 2 } });
   assert.deepEqual([changed.cron, changed.event.priority], ["0 1 29 2 *", 2]);
-  assert.deepEqual(await client.deleteSchedule(schedule_id), { schedule_id, deleted: true });
-  await assert.rejects(client.deleteSchedule(schedule_id), NotFound);
+  assert.deepEqual(await client.schedules.delete(schedule_id), { schedule_id, deleted: true });
+  await assert.rejects(client.schedules.delete(schedule_id), NotFound);
   assert.deepEqual([...lost], ["POST", "GET", "PATCH", "DELETE"]);
 });
 
 test("twenty events survive an outage without using an attempt", async () => {
   const client = createClient(ACCOUNTS.outage, { state: "memory" });
-  const publication = { recipients: [client.agentId], project, payload: { type: "n" }, max_attempts: 1 };
-  await client.publish(Array(20).fill(publication));
+  const publication = { recipients: [client.agentId], project, payload: { type: "n" }, maxAttempts: 1 };
+  await client.publishMany(Array(20).fill(publication));
   const attempts = [];
   const handler = ({ event }) => {
     if (attempts.push(event.attempts) <= 2) throw new Outage("down", 1);
@@ -277,4 +277,40 @@ test("twenty events survive an outage without using an attempt", async () => {
   const summary = await new Agent(client, handler, { log: recordingLog() }).run({ untilEmpty: true });
   assert.deepEqual([summary.acked, summary.released, attempts], [20, 2, Array(22).fill(1)]);
   await client.close();
+});
+
+test("options are renamed at every level, and the application's data never is", async () => {
+  const client = createClient(ACCOUNTS.names, { state: "memory" });
+  const data = { camelCase: [{ snake_case: null, orderingKey: 1 }] };
+  const options = { orderingKey: "k", correlationId: "c", expiresAt: new Date(Date.now() + 3_600_000) };
+  const { event_id: eventId } = await client.publish(client.agentId, data, options);
+  const page = await client.events.list({ afterCursor: 0 });
+  assert.deepEqual([page.events[0].payload, page.events[0].ordering_key], [data, "k"]);
+  assert.equal(await client.events.listIfChanged(page.etag, { afterCursor: 0 }), null);
+  await client.claim({ leaseSeconds: 60 });
+  const failure = new AttemptFailed("busy", "Try again.", { delaySeconds: 0 });
+  await client.release(eventId, 1, { error: failure });
+  const handle = (delivery) => {
+    delivery.report(data);
+    delivery.run = { inputTokens: 1, costUsd: 0.5 };
+    return delivery.attempts === 2 ? new Turn({ release: failure, memory: { lastSeen: data } }) : data;
+  };
+  await new Agent(client, handle, { log: recordingLog() }).run({ untilEmpty: true });
+  const receipt = await client.receipts.get(eventId, { waitSeconds: 1 });
+  assert.deepEqual([receipt.result, receipt.progress, receipt.attempts], [data, data, 3]);
+  assert.deepEqual((await client.memory.patch(project, "lastSeen", { oneMore: 1 })).value, { ...data, oneMore: 1 });
+  const { room_id } = await client.rooms.create("names");
+  assert.deepEqual((await client.rooms.post(room_id, data)).content, data);
+  assert.equal((await client.inbox.commit(1)).completed, 0);
+  await assert.rejects(client.publish(client.agentId, {}, { orderKey: "k" }), /order_key/);
+  await assert.rejects(client.receipts.get(eventId, { wait: 1 }), /wait/);
+  await assert.rejects(client.ack(eventId, 3, { results: 1 }), /results/);
+});
+
+test("the callback methods request their own scope", async () => {
+  const { callbacks } = createClient(ACCOUNTS.names);
+  assert.deepEqual(await callbacks.list({ project }), []);
+  await assert.rejects(callbacks.delete(`cbk_${"0".repeat(32)}`, { project }), NotFound);
+  const created = callbacks.create("https://10.0.0.1/", "s".repeat(32), { projects: [project], maxInFlight: 1 });
+  await assert.rejects(created, (error) => error.status === 422 && error.slug !== "validation-error");
 });

@@ -48,9 +48,9 @@ test("the handler's return value or error decides how the event is settled", asy
       throw new RangeError("too far");
     },
     () => {
-      throw new AttemptFailed("no_stock", "none left", { outcome: "none", delay_seconds: 1000 });
+      throw new AttemptFailed("no_stock", "none left", { outcome: "none", delaySeconds: 1000 });
     },
-    () => new Release({ delay_seconds: 1000 }),
+    () => new Release({ delaySeconds: 1000 }),
     () => 7,
     () => ({ text: "x".repeat(9000) }),
   ];
@@ -140,7 +140,7 @@ test("an invalid release fails the attempt and names the field", async () => {
     if (release?.delay_seconds < 0) return invalid("/delay_seconds");
     return release?.error?.outcome === "timeout" ? invalid("/error/outcome") : null;
   };
-  assertFailedWith(await handleOnce(() => new Release({ delay_seconds: -1 }), before), /delay_seconds/);
+  assertFailedWith(await handleOnce(() => new Release({ delaySeconds: -1 }), before), /delay_seconds/);
   assertFailedWith(
     await handleOnce(throwing(new AttemptFailed("c", "m", { outcome: "timeout" })), before),
     /error.outcome/,
@@ -153,12 +153,13 @@ test("any thrown value and any invalid option fails the attempt", async () => {
   for (const [handler, pattern] of [
     ...[Object.create(null), { toString: 1 }, proxy].map((odd) => [throwing(odd), /cannot be converted/]),
     [throwing(Symbol("odd")), /odd/],
-    [() => new Release({ delaySeconds: 60 }), /not delaySeconds/],
-    [() => new Release({ delay_seconds: NaN }), /must be a number/],
-    [() => new Release(60), /takes . delay_seconds/],
+    [() => new Release({ delay_seconds: 60 }), /not delay_seconds/],
+    [() => new Release({ error: { code: "c" } }), /not error/],
+    [() => new Release({ delaySeconds: NaN }), /must be a number/],
+    [() => new Release(60), /takes . delaySeconds/],
     [() => new Turn({ publications: [] }), /not publications/],
     [() => new Turn({ publish: {} }), /must be an array/],
-    [() => new Turn({ publish: [null] }), /project must be a string/],
+    [() => new Turn({ publish: [null] }), /payload must be an object/],
     [() => new Turn({ memory: [{ key: "k" }] }), /project must be a string/],
     [() => new Turn({ release: { delay_seconds: 1 } }), /must be a Release/],
   ]) {
@@ -226,7 +227,7 @@ test("a Release without a delay waits longer on each repeat, and a delay of 0 is
   for (const [repeats, seconds] of [[0, 1], [1, 2], [8, 256], [9, 300]]) {
     const { client, inbox } = createFixture();
     inbox.publish();
-    const outcomes = [...Array(repeats).fill(new Release({ delay_seconds: 0 })), new Release()];
+    const outcomes = [...Array(repeats).fill(new Release({ delaySeconds: 0 })), new Release()];
     const agent = new Agent(client, () => outcomes.shift(), { stream: false, log: recordingLog() });
     await agent.run({ untilEmpty: true, handleSignals: false });
     const delays = settlements(inbox, "release").map(({ delay_seconds }) => delay_seconds);

@@ -6,11 +6,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { importKey, generateKeyPair, signingKey, Unauthenticated } from "restante-agent";
+import { signingKey } from "restante-agent";
+import { Unauthenticated } from "restante-agent/errors";
 
 import { createFixture, importLib, problem, withoutEd25519 } from "./support.mjs";
 
-const { signatureHeaders } = await importLib("signing");
+const { signatureHeaders, importKey, generateKeyPair } = await importLib("signing");
 const { FileState } = await importLib("node_state");
 const VECTORS = JSON.parse(await readFile(process.env.VECTORS, "utf8"));
 const COMPONENT_ORDERS = ['("@method" "@path" "@authority"', '("@method" "@path" "@query" "@authority"'];
@@ -141,10 +142,10 @@ const openFileState = (stateDir = join(tempDir, String(++directoryCount))) =>
 test("the client starts signing with Ed25519 when required, and signs each retry again", async () => {
   const fixture = createFixture({ state: await openFileState() });
   const server = requireSignatures(fixture);
-  await fixture.client.stats();
+  await fixture.client.inbox.stats();
   server.outages = 2;
   await fixture.client
-    .receipts({ correlation_id: "a/b c+d%'é", limit: 5 })
+    .receipts.list({ correlationId: "a/b c+d%'é", limit: 5 })
     .catch((error) => assert.equal(error.status, 404));
   await fixture.client.claim({ limit: 1 });
   assert.deepEqual(server.errors, ["signature-missing"]);
@@ -158,7 +159,7 @@ test("the client starts signing with Ed25519 when required, and signs each retry
 test("the client falls back to P-256 if WebCrypto lacks Ed25519", async () => {
   const fixture = createFixture({ state: await openFileState(), sign: true });
   const server = requireSignatures(fixture);
-  await withoutEd25519(() => fixture.client.stats());
+  await withoutEd25519(() => fixture.client.inbox.stats());
   assert.deepEqual(server.algorithms, ["ecdsa-p256-sha256"]);
   assert.deepEqual(server.errors, []);
 });
@@ -171,7 +172,7 @@ test("processes share one key file, and ignore it if other users can read it", a
     const previous = server;
     server = requireSignatures(fixture);
     if (previous) Object.assign(server, { keys: previous.keys, keysCreated: previous.keysCreated });
-    await fixture.client.stats();
+    await fixture.client.inbox.stats();
     await fixture.client.close();
   };
   for (let n = 0; n < 3; n += 1) await call();
@@ -193,7 +194,7 @@ test("two processes that start together create one key", async () => {
     [0, 1].map(async () => createFixture({ state: await openFileState(directory), sign: true })),
   );
   const servers = both.map((fixture) => Object.assign(requireSignatures(fixture), { keys }));
-  await Promise.all(both.map(({ client }) => client.stats()));
+  await Promise.all(both.map(({ client }) => client.inbox.stats()));
   for (const server of servers) keysCreated += server.keysCreated;
   assert.equal(keysCreated, 1);
   await Promise.all(both.map(({ client }) => client.close()));
@@ -202,17 +203,17 @@ test("two processes that start together create one key", async () => {
 test("a revoked key is replaced, unless it is the application's own key", async () => {
   const fixture = createFixture({ state: await openFileState(), sign: true });
   const server = requireSignatures(fixture);
-  await fixture.client.stats();
+  await fixture.client.inbox.stats();
   server.keys.clear();
-  await fixture.client.stats();
+  await fixture.client.inbox.stats();
   assert.equal(server.keysCreated, 2);
   const { algorithm, privateKey, publicJwk } = await generateKeyPair(false);
   const ownKey = createFixture({ sign: signingKey("key_mine", algorithm, privateKey) });
   const ownKeyServer = requireSignatures(ownKey);
   ownKeyServer.keys.set("key_mine", publicJwk);
-  await ownKey.client.stats();
+  await ownKey.client.inbox.stats();
   ownKeyServer.keys.clear();
-  await assert.rejects(ownKey.client.stats(), Unauthenticated);
+  await assert.rejects(ownKey.client.inbox.stats(), Unauthenticated);
   assert.equal(ownKeyServer.keysCreated, 0);
 });
 
@@ -220,8 +221,8 @@ for (const offset of [-7200, 7200]) {
   test(`a clock skew of ${offset} s is corrected from the server's Date header`, async () => {
     const fixture = createFixture({ state: await openFileState(), sign: true });
     const server = requireSignatures(fixture, { offset });
-    await fixture.client.stats();
-    await fixture.client.stats();
+    await fixture.client.inbox.stats();
+    await fixture.client.inbox.stats();
     assert.equal(server.errors.length, 1);
     assert.match(server.errors[0], /expired|not-yet-valid/);
     assert.equal(server.keysCreated, 1);
@@ -233,7 +234,7 @@ test("a client without durable state signs with a shared secret and replaces it 
   const server = requireSignatures(fixture);
   for (const hours of [0, 17, 2]) {
     fixture.clock.seconds += hours * 3600;
-    await fixture.client.stats();
+    await fixture.client.inbox.stats();
   }
   assert.deepEqual(server.algorithms, ["hmac-sha256", "hmac-sha256", "hmac-sha256"]);
   assert.equal(server.keysCreated, 2);
@@ -243,7 +244,7 @@ test("a client with sign: false and a service never sign", async () => {
   for (const options of [{ sign: false }, { sign: true, clientId: "svc_1" }]) {
     const fixture = createFixture(options);
     const server = requireSignatures(fixture);
-    await assert.rejects(fixture.client.receipts({}), (error) => error.slug === "signature-missing");
+    await assert.rejects(fixture.client.receipts.list({}), (error) => error.slug === "signature-missing");
     assert.equal(server.keysCreated, 0);
   }
 });
@@ -267,7 +268,7 @@ for (const path of ["/signing-keys", "/stats"]) {
       fixture.clock.seconds += 1800;
       return path === "/stats" ? send() : refuse(403, "token-too-old");
     });
-    await fixture.client.stats();
+    await fixture.client.inbox.stats();
     assert.ok(sleeps < 0 && !server.errors.includes("signature-not-yet-valid"));
   });
 }
@@ -275,7 +276,7 @@ for (const path of ["/signing-keys", "/stats"]) {
 test("concurrent requests correct the clock once", async () => {
   const fixture = createFixture({ sign: true });
   const server = requireSignatures(fixture, { offset: 7200 });
-  await Promise.all([1, 2, 3, 4].map(() => fixture.client.stats()));
+  await Promise.all([1, 2, 3, 4].map(() => fixture.client.inbox.stats()));
   assert.deepEqual(new Set(server.errors), new Set(["signature-expired"]));
 });
 
@@ -284,7 +285,7 @@ test("a request that the browser repeated is signed again", async () => {
   requireSignatures(fixture);
   const responses = [refuse(401, "signature-nonce-replayed")];
   intercept(fixture, "/stats", (send) => responses.pop() ?? send());
-  await fixture.client.stats();
+  await fixture.client.inbox.stats();
 });
 
 test("a refused key is an access error, and the next call registers the same key", async () => {
@@ -296,9 +297,9 @@ test("a refused key is an access error, and the next call registers the same key
     bodies.add(body);
     return isRefused ? refuse(403, "token-too-old") : send();
   });
-  await assert.rejects(fixture.client.stats(), (error) => error instanceof Unauthenticated && error.status === 403);
+  await assert.rejects(fixture.client.inbox.stats(), (error) => error instanceof Unauthenticated && error.status === 403);
   isRefused = false;
-  await fixture.client.stats();
+  await fixture.client.inbox.stats();
   assert.equal(bodies.size, 1);
 });
 
@@ -306,6 +307,6 @@ test("a client signs with a shared secret if its agent has four public keys", as
   const fixture = createFixture({ state: await openFileState(), sign: true });
   const server = requireSignatures(fixture);
   intercept(fixture, "/signing-keys", (send, { body }) => (body === "{}" ? send() : refuse(409, "too-many-keys")));
-  await fixture.client.stats();
+  await fixture.client.inbox.stats();
   assert.deepEqual(server.algorithms, ["hmac-sha256"]);
 });

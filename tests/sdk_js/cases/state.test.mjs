@@ -7,10 +7,11 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { Worker } from "node:worker_threads";
 
-import { ConfigurationError, MemoryState } from "restante-agent";
+import { ConfigurationError } from "restante-agent";
 
 import { importLib } from "./support.mjs";
 
+const { MemoryState } = await importLib("state");
 const { FileState, stateDirectory } = await importLib("node_state");
 
 const tempDir = await mkdtemp(join(tmpdir(), "restante-js-"));

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Agent, NO_RETRY, TimedOut, UnexpectedResponse } from "restante-agent";
+import { Agent } from "restante-agent";
+import { TimedOut, UnexpectedResponse } from "restante-agent/errors";
 
 import { createFixture, importLib, problem, recordingLog } from "./support.mjs";
 
@@ -163,7 +164,7 @@ function fakeOrigin() {
 }
 
 test("tabs share one stream, and another tab takes over when the leader closes", async () => {
-  const { clock, inbox, client } = createFixture({ retry: NO_RETRY });
+  const { clock, inbox, client } = createFixture({ maxRetries: 0 });
   const origin = fakeOrigin();
   const open = new Set();
   inbox.before = ({ path, signal }) => {

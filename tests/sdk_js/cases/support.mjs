@@ -1,5 +1,5 @@
 /** Test helpers: a fake server behind `fetch`, a fake clock, and fixtures that combine them with a client. */
-import { Agent, Client, MemoryState } from "restante-agent";
+import { Agent, Client } from "restante-agent";
 
 export const AGENT = "agt_0190000000007000800000000000000a";
 const BASE = "http://localhost:8000";
@@ -266,7 +266,7 @@ export function createFixture(options = {}) {
   const inbox = new FakeInbox(clock);
   const state = options.state ?? new MemoryState();
   const client = new Client({
-    url: BASE,
+    baseUrl: BASE,
     clientId: AGENT,
     clientSecret: "s3cret-of-tests",
     fetch: inbox.fetch,
@@ -280,6 +280,8 @@ export function createFixture(options = {}) {
 
 /** Import an internal module of the package. */
 export const importLib = (name) => import(new URL(`lib/${name}.js`, process.env.PACKAGE_URL));
+
+const { MemoryState } = await importLib("state");
 
 /** Return a log that collects warnings and errors. */
 export function recordingLog() {
@@ -331,7 +333,7 @@ export function createSuspendFixture(t) {
   const hang = (signal) => new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
   const fetch = (url, init) => (machine.hangs ? hang(init.signal) : inbox.fetch(url, init));
   const client = new Client({
-    url: "http://localhost:8000",
+    baseUrl: "http://localhost:8000",
     clientId: AGENT,
     clientSecret: "s",
     state: "memory",

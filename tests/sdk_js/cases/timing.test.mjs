@@ -2,11 +2,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { DEFAULT_RETRY, RateLimited, Unreachable } from "restante-agent";
+import { RateLimited, Unreachable } from "restante-agent";
 
 import { createSuspendFixture, importLib } from "./support.mjs";
 
-const { PollSchedule, ReconnectBackoff, requestRetryDelay, systemClock } = await importLib("timing");
+const { PollSchedule, ReconnectBackoff, requestRetryDelay, systemClock, DEFAULT_RETRY } = await importLib("timing");
 
 const HOUR = 3600;
 

@@ -25,7 +25,7 @@ const traces = (inbox, suffix) =>
 
 /** Send a request whose headers the test inspects. The fake server responds with 404. */
 async function sendRequest(client, eventId = "evt_other") {
-  await assert.rejects(client.cancel(eventId, { reason: "not needed" }), NotFound);
+  await assert.rejects(client.events.cancel(eventId, { reason: "not needed" }), NotFound);
 }
 
 test("a handler's requests carry the publisher's trace, and a redelivery links to it", async () => {
@@ -35,7 +35,7 @@ test("a handler's requests carry the publisher's trace, and a redelivery links t
   await runUntilEmpty(fixture, async ({ traceparent, links }) => {
     seen.push([traceparent, links]);
     await sendRequest(fixture.client);
-    if (seen.length === 1) throw new AttemptFailed("later", "", { delay_seconds: 0 });
+    if (seen.length === 1) throw new AttemptFailed("later", "", { delaySeconds: 0 });
   });
   assert.deepEqual(seen, [
     [PUBLISHER, []],
@@ -77,7 +77,7 @@ test("the traceparent option overrides the event's trace, as a string or a funct
   await publish(fixture.client);
   current = undefined;
   await publish(fixture.client);
-  await publish(fixture.client.with({ traceparent: OTHER }));
+  await publish(fixture.client.withOptions({ traceparent: OTHER }));
   for (current of INVALID) await publish(fixture.client);
   assert.deepEqual(traces(fixture.inbox, "events"), [OWN, undefined, OTHER, ...INVALID.map(() => undefined)]);
   fixture.inbox.publish({ traceparent: PUBLISHER });
@@ -90,15 +90,15 @@ test("the traceparent option overrides the event's trace, as a string or a funct
 test("an invalid traceparent option is rejected", () => {
   const { client } = createFixture();
   for (const traceparent of INVALID) {
-    assert.throws(() => client.with({ traceparent }), ConfigurationError);
+    assert.throws(() => client.withOptions({ traceparent }), ConfigurationError);
     assert.throws(() => createFixture({ traceparent }), ConfigurationError);
   }
   assert.ok(
-    new Client({ url: "https://inbox.example", agentId: AGENT, token: async () => ({}), traceparent: PUBLISHER }),
+    new Client({ baseUrl: "https://inbox.example", agentId: AGENT, token: async () => ({}), traceparent: PUBLISHER }),
   );
 });
 
-test("without AsyncLocalStorage a handler passes the trace on with client.with", async () => {
+test("without AsyncLocalStorage a handler passes the trace on with client.withOptions", async () => {
   const fixture = createFixture();
   fixture.inbox.publish({ traceparent: PUBLISHER });
   const { handlerContext } = platform;
@@ -106,7 +106,7 @@ test("without AsyncLocalStorage a handler passes the trace on with client.with",
   try {
     await runUntilEmpty(fixture, async ({ traceparent }) => {
       await sendRequest(fixture.client);
-      await sendRequest(fixture.client.with({ traceparent }));
+      await sendRequest(fixture.client.withOptions({ traceparent }));
     });
   } finally {
     platform.handlerContext = handlerContext;

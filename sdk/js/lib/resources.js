@@ -1,0 +1,216 @@
+/** The client's resources. Each export becomes the property of the same name, such as `client.rooms`. */
+import { randomId } from "./encoding.js";
+import { NotFound, UnexpectedResponse } from "./errors.js";
+import { parseBody } from "./http.js";
+import { checkNames, toFields } from "./options.js";
+import { toPublication, withType } from "./publication.js";
+import * as requests from "./requests.js";
+
+const { fetchPublishScope, getDefaultProject, joinScopes, listAll, publishScope, segment } = requests;
+
+const eventPath = (eventId) => `/api/v1/events/${segment(eventId, "event_id")}`;
+const assignmentPath = (assignmentId) => `/api/v1/assignments/${segment(assignmentId, "assignment_id")}`;
+const roomPath = (roomId) => `/api/v1/rooms/${segment(roomId, "room_id")}`;
+const memberPath = (roomId, agent) => `${roomPath(roomId)}/members/${segment(agent, "agent")}`;
+const callbackScope = (project) => `agent:${segment(project, "project")}:callback`;
+
+export const events = (core) => ({
+  list: (query) => readPage(core, query),
+  listIfChanged: (etag, query) => readPage(core, query, etag),
+  get: async (eventId) => core.json("GET", `${core.agentPath}/inbox/${segment(eventId, "event_id")}`),
+  cancel: async (eventId, { project, ...body } = {}) =>
+    core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: publishScope(project) }),
+});
+
+export const inbox = (core) => ({
+  stats: async () => core.json("GET", `${core.agentPath}/inbox/stats`, { expects: "head" }),
+  commit: async (throughCursor, options) =>
+    core.json("POST", `${core.agentPath}/inbox/commit`, { body: toFields({ ...options, throughCursor }) }),
+  async state(options) {
+    const { url, ...query } = toFields(options);
+    const path = url ? sameOriginPath(url, core.baseUrl) : `${core.agentPath}/state`;
+    return core.json("GET", path, { query, expects: query.page_token ? "memory" : "cursor" });
+  },
+});
+
+export const leases = (core, client) => ({
+  list: async (query) => ({ events: await listAll(core, `${core.agentPath}/inbox/claims`, "events", { query }) }),
+  releaseAll: async (options) => core.json("POST", `${core.agentPath}/inbox/release`, { body: toFields(options) }),
+  async resume(claimId, held = {}, { running, failed, ...options } = {}) {
+    const events = Object.entries(held).map(([eventId, claimGeneration]) => ({ eventId, claimGeneration }));
+    const failures = failed && Object.entries(failed).map(([eventId, error]) => ({ eventId, error }));
+    return client.claim({ ...options, claimId, resume: { claimId, events, running, failed: failures } });
+  },
+  async settle(settlements) {
+    const { results } = await core.json("POST", `${core.agentPath}/inbox/settle`, requests.withQuestions(toFields(settlements)));
+    return requests.parseResults(results);
+  },
+  async turn(parts, options) {
+    const { projects = [], idempotency_key: key = randomId(), ...body } = { ...toFields(parts), ...toFields(options) };
+    body.publish &&= await requests.withDefaults(core, [body.publish].flat().map(toPublication));
+    const response = await core.request("POST", `${core.agentPath}/inbox/turn`, {
+      headers: { "idempotency-key": key },
+      scope: turnScope(body, projects),
+      ...requests.withQuestions(body),
+      probeOn413: true,
+    });
+    return { ...parseBody(response), replayed: requests.isReplayed(response) };
+  },
+});
+
+export const receipts = (core) => ({
+  get: async (eventId, options) => getOutcome(core, eventPath(eventId), "status", options),
+  list: (query) => core.json("GET", "/api/v1/events", { query }),
+});
+
+export const agents = (core) => ({
+  list: async (query) => listAll(core, "/api/v1/agents", "agents", { query, scope: await fetchPublishScope(core, query?.project) }),
+});
+
+export const assignments = (core) => ({
+  async create(payload, options) {
+    const [body] = await requests.withDefaults(core, [{ ...toFields(options), payload }]);
+    return create(core, "/api/v1/assignments", body, "assignment_id", publishScope(body.project));
+  },
+  get: async (assignmentId, options) => getOutcome(core, assignmentPath(assignmentId), "assignment_id", options),
+  cancel: async (assignmentId, { reason, ...options } = {}) =>
+    requestInProject(core, "POST", `${assignmentPath(assignmentId)}/cancel`, options, { body: { reason }, expects: "assignment_id" }),
+});
+
+export const rooms = (core) => ({
+  async create(name, members = [], options) {
+    const { project = await getDefaultProject(core), ...fields } = toFields(options);
+    return create(core, "/api/v1/rooms", { ...fields, name, project, members }, "room_id", publishScope(project));
+  },
+  list: () => listAll(core, "/api/v1/rooms", "rooms"),
+  get: async (roomId) => core.json("GET", roomPath(roomId), { expects: "room_id" }),
+  addMember: async (roomId, agent, options) =>
+    requestInProject(core, "PUT", memberPath(roomId, agent), options, { expects: "room_id" }),
+  removeMember: async (roomId, agent, options) =>
+    requestInProject(core, "DELETE", memberPath(roomId, agent), options, { expects: "room_id" }),
+  async post(roomId, content, options) {
+    const { project, ...body } = { causation_id: core.causationId ?? undefined, ...toFields(options), content };
+    return create(core, `${roomPath(roomId)}/posts`, body, "post_id", await fetchPublishScope(core, project));
+  },
+  listPosts: async (roomId, query) => core.json("GET", `${roomPath(roomId)}/posts`, { query, expects: "posts" }),
+});
+
+export const schedules = (core) => ({
+  async create(name, cron, event, options) {
+    const body = { ...toFields(options), name, cron, event: await toRecurringEvent(core, event) };
+    return create(core, "/api/v1/schedules", body, "schedule_id", publishScope(body.event.project));
+  },
+  async list({ project, ...query } = {}) {
+    const scope = await fetchPublishScope(core, project, { optional: true });
+    return listAll(core, "/api/v1/schedules", "schedules", { query, scope });
+  },
+  get: (scheduleId, options) => requestSchedule(core, "GET", scheduleId, options),
+  async update(scheduleId, options) {
+    let { event, project, ...changes } = toFields(options);
+    if (event) {
+      changes.event = await toRecurringEvent(core, { project, ...event });
+      // A move needs the scopes of both projects.
+      project = event.project && event.project !== project ? undefined : changes.event.project;
+    }
+    return requestSchedule(core, "PATCH", scheduleId, { project }, changes);
+  },
+  pause: (scheduleId, options) => requestSchedule(core, "PATCH", scheduleId, options, { paused: true }),
+  resume: (scheduleId, options) => requestSchedule(core, "PATCH", scheduleId, options, { paused: false }),
+  delete: (scheduleId, options) =>
+    requestSchedule(core, "DELETE", scheduleId, options).catch(recoverDeletion({ schedule_id: scheduleId, deleted: true })),
+});
+
+export const callbacks = (core) => ({
+  async create(url, secret, options) {
+    const body = { mode: "deliver", ...toFields(options), url, secret };
+    return create(core, `${core.agentPath}/callbacks`, body, "callback_id", joinScopes([body.projects].flat().map(callbackScope)));
+  },
+  list: async ({ project, ...query } = {}) =>
+    listAll(core, `${core.agentPath}/callbacks`, "callbacks", { query, scope: callbackScope(project) }),
+  async delete(callbackId, { project, ...query } = {}) {
+    const path = `${core.agentPath}/callbacks/${segment(callbackId, "callback_id")}`;
+    const sent = core.json("DELETE", path, { query, scope: callbackScope(project), expects: "callback_id" });
+    return sent.catch(recoverDeletion({ callback_id: callbackId, status: "removed" }));
+  },
+});
+
+export const memory = (core) => ({
+  get: async (project, key) => core.json("GET", memoryPath(core, project, key)),
+  put: (project, key, value, options) => writeMemory(core, "PUT", project, key, { value }, options),
+  patch: (project, key, merge, options) => writeMemory(core, "PATCH", project, key, { merge }, options),
+  delete: (project, key, options) => writeMemory(core, "DELETE", project, key, undefined, options),
+  list: async (query) => core.json("GET", `${core.agentPath}/memory`, { query, expects: "entries" }),
+});
+
+async function readPage(core, query, etag) {
+  const headers = etag ? { "if-none-match": etag } : {};
+  const response = await core.request("GET", `${core.agentPath}/inbox`, { query, headers, expects: "events" });
+  return response.status === 304 ? null : { ...parseBody(response), etag: response.headers.get("etag") };
+}
+
+/** Return the token scope that a turn needs, or null if the default scope is enough. */
+function turnScope({ memory = [], publish = [] }, projects) {
+  if (!memory.length && !publish.length) return null;
+  return joinScopes([
+    ...projects.map((project) => `agent:${project}:claim`),
+    ...memory.map(({ project }) => `agent:${project}:memory`),
+    ...publish.map(({ project }) => `agent:${project}:publish`),
+  ]);
+}
+
+const create = (core, path, { idempotency_key: key = randomId(), ...body }, expects, scope) =>
+  core.json("POST", path, { body, headers: { "idempotency-key": key }, scope, expects });
+
+/** Return an error handler that gives `response` if an earlier attempt has deleted the resource. */
+const recoverDeletion = (response) => (error) => {
+  if (error instanceof NotFound && error.retried) return response;
+  throw error;
+};
+
+/** Get a receipt or an assignment. The publish scope covers both, so an agent needs no read scope with `project`. */
+const getOutcome = (core, path, expects, { project, signal, ...query } = {}) =>
+  core.json("GET", path, { query, scope: publishScope(project), expects, signal });
+
+/** Send a request with the publish scope of `options.project`, or else of all the client's projects. */
+async function requestInProject(core, method, path, options, { optional, ...request }) {
+  const { project } = checkNames("This method", ["project"], options);
+  return core.json(method, path, { ...request, scope: await fetchPublishScope(core, project, { optional }) });
+}
+
+async function requestSchedule(core, method, scheduleId, options, body) {
+  const path = `/api/v1/schedules/${segment(scheduleId, "schedule_id")}`;
+  // A creator that has lost its publish scopes can still read and delete its schedules.
+  return requestInProject(core, method, path, options, { body, expects: "schedule_id", optional: method !== "PATCH" });
+}
+
+async function toRecurringEvent(core, publication) {
+  const event = withType(toPublication(publication), "message");
+  return { ...event, project: event.project ?? (await getDefaultProject(core, [event])) };
+}
+
+async function writeMemory(core, method, project, key, body, options) {
+  const { ifVersion: version, agentId, notify } = checkNames("A memory write", ["ifVersion", "agentId", "notify"], options);
+  const isOwnMemory = ["me", core.credentials.principalId].includes(agentId ?? core.agentId);
+  const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
+  return core.json(method, memoryPath(core, project, key, agentId), {
+    query: notify ? { notify: "true" } : {},
+    body,
+    headers: version === undefined ? {} : condition,
+    expects: "version",
+    // The response includes the value only if the token may read it.
+    scope: isOwnMemory ? `agent:${project}:memory agent:${project}:read?` : `agent:${project}:peer_memory`,
+  });
+}
+
+const agentPath = (agentId) => `/api/v1/agents/${segment(agentId, "agent_id")}`;
+
+const memoryPath = (core, project, key, agentId) =>
+  `${agentId ? agentPath(agentId) : core.agentPath}/memory/${segment(project, "project")}/${segment(key, "key")}`;
+
+/** Return the path and query of a link from the server. Throws for another origin, which must never get a token. */
+function sameOriginPath(link, baseUrl) {
+  const url = new URL(link, baseUrl);
+  if (url.origin !== baseUrl)
+    throw new UnexpectedResponse(`The server linked to another origin: ${JSON.stringify(link)}.`);
+  return url.pathname + url.search;
+}

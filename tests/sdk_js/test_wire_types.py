@@ -1,0 +1,12 @@
+"""The JavaScript SDK's wire types match the OpenAPI document."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.sdk_js.wire_types import TARGET, fetch_document, render_types
+
+
+def test_wire_types_are_current(tmp_path: Path) -> None:
+    expected = render_types(fetch_document(tmp_path))
+    assert TARGET.read_text() == expected, "Run `python -m tests.sdk_js.wire_types`."

@@ -1,0 +1,33 @@
+// Calls that TypeScript must accept, and mistakes that it must reject. This file is never run.
+import { Agent, Ask, AttemptFailed, Client, type Delivery, Release, Turn } from "restante-agent";
+import { ScheduleExists } from "restante-agent/errors";
+import type { Receipt } from "restante-agent/types";
+import { Receiver } from "restante-agent/webhook";
+
+interface Task {
+  text: string;
+}
+const task: Task = { text: "Hello" };
+const client = new Client({ timeout: 30, maxRetries: 2 });
+const sent = await new Client().publish("reviewer", task, { orderingKey: "k", expiresAt: new Date() });
+const receipt: Receipt = await client.receipts.get(sent.event_id, { waitSeconds: 5 });
+await client.publishMany([{ to: "reviewer", payload: task, backoff: { baseSeconds: 1, maxSeconds: 5 } }]);
+await client.ask("approvals", task, { requirePerson: true, timeout: 600 });
+await client.memory.put("demo", "last", receipt, { ifVersion: 0 });
+await client.release(sent.event_id, 1, { error: new AttemptFailed("busy") });
+await client.schedules.create("daily", "0 9 * * *", { to: "reviewer", payload: task }).catch((error) => error instanceof ScheduleExists);
+new Agent(client, ({ event }) => event.payload.text.length);
+new Agent(client, ({ payload, answer }: Delivery<Task>) => answer?.result ?? new Ask("approvals", payload));
+new Turn({ release: new AttemptFailed("busy", "", { delaySeconds: 5 }), memory: { task } });
+new Receiver(["secret"]);
+
+// @ts-expect-error: The option is misspelled.
+await client.publish("reviewer", task, { orderKey: "k", priority: 1 });
+// @ts-expect-error: Options are in camel case.
+await client.publish("reviewer", task, { ordering_key: "k" });
+// @ts-expect-error: The field is misspelled.
+await client.publish({ to: "reviewer", payload: task, orderKey: "k" });
+// @ts-expect-error: A failure is an AttemptFailed.
+new Release({ error: { code: "busy" } });
+// @ts-expect-error: The worker's state is not public.
+new Agent(client, (delivery) => delivery.claimId);
