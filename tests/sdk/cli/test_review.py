@@ -51,7 +51,7 @@ class ReadingHandler:
 def build_client() -> Mock:
     """Return a client whose `events` are on the second page of its inbox."""
     client = Mock(history=[])
-    pages = {None: Mock(history=[], next_cursor=1), 1: Mock(history=client.history, has_more=False)}
+    pages = {None: Mock(events=[], next_cursor=1), 1: Mock(events=client.history, has_more=False)}
     client.events.list.side_effect = lambda cursor, **_: pages[cursor]
     client.events.get.side_effect = lambda event_id: client.history[int(event_id)]
     return client
