@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import sys
@@ -33,6 +34,7 @@ MANAGERS: dict[str, Callable[[str], UserService]] = {
     "darwin": LaunchdService,
 }
 _FOREGROUND_OPTIONS = ("--until-empty", "--give-up", "--json", "--check")
+_QUOTE_VALUES = r''' | sed "s/'/'\\\\''/g; s/=/='/; s/\$/'/"'''
 _NAME = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}"
 _EXIT_DENIED, _EXIT_UNAVAILABLE = 5, 6
 _MIN_WATCH_SECONDS, _MAX_WATCH_SECONDS = 3.0, 20.0
@@ -134,7 +136,9 @@ def _describe_missing(name: str, variables: Sequence[str]) -> str:
     path = f"~/.restante-{name}.env"
     commands = ["umask 077"]
     if others := [variable for variable in variables if variable != HEADERS_VARIABLE]:
-        commands.append(f"env | grep -E '^({'|'.join(others)})=' >> {path}")
+        needs_quotes = any(re.search(r"[\s'\"]", os.environ[variable]) for variable in others)
+        quote = _QUOTE_VALUES if needs_quotes else ""  # Otherwise ` #` would start a comment.
+        commands.append(f"env | grep -E '^({'|'.join(others)})='{quote} >> {path}")
     if HEADERS_VARIABLE in variables:  # grep would keep only its first line.
         commands.append(f"echo \"{HEADERS_VARIABLE}='${HEADERS_VARIABLE}'\" >> {path}")
     return (
