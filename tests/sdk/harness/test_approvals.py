@@ -11,12 +11,13 @@ from uuid import uuid4
 
 import pytest
 
-from restante_agent import Client, Delivery, StaleClaim
+from restante_agent import Client, StaleClaim
 from restante_agent.harnesses.approvals import EventApprovals
 from restante_agent.harnesses.base import PermissionRequest
 from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import RecordStore
 from restante_agent.types import ClaimedEvent, EventDetail
+from restante_agent.worker.delivery import WorkerDelivery
 from testkit.processes import Process, is_running
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.console.support.html import parse
@@ -35,7 +36,7 @@ def append(word: str) -> ToolCall:
     return "Bash", {"command": f"echo {word} >> calls"}
 
 
-class DeliveryWithoutWorker(Delivery):
+class DeliveryWithoutWorker(WorkerDelivery):
     """A delivery that renews its own lease in order to confirm it."""
 
     def __init__(self, event: ClaimedEvent, client: Client) -> None:

@@ -90,7 +90,7 @@ class Events(Resource[Mode]):
 
     @endpoint
     def list_if_changed(
-        self, etag: str, after_cursor: int | None = None, **options: Any
+        self, /, etag: str, after_cursor: int | None = None, **options: Any
     ) -> Call[Page | None]:
         """Return a page like `list`, with its options, or None if the page still has this `etag`."""
         call = Events[Unsent](self.session).list(after_cursor, **options)
