@@ -19,7 +19,9 @@ import { Client } from "restante-agent";
 const client = new Client({ baseUrl: "http://localhost", clientId: "agt_1", clientSecret: "secret" });
 const members = [...Object.keys(client), ...Object.getOwnPropertyNames(Client.prototype)]
   .filter((name) => !["constructor", "core"].includes(name))
-  .flatMap((name) => client[name]?.constructor === Object ? Object.keys(client[name]).map((verb) => `${name}.${verb}`) : name);
+  .flatMap((name) => client[name]?.constructor === Object
+    ? Object.keys(client[name]).map((verb) => `${name}.${verb}`)
+    : name);
 """
 """JavaScript that sets `members` to the client's public names, such as `rooms.post`."""
 

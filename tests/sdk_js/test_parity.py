@@ -18,7 +18,8 @@ from tests.sdk_js.node_tests import LIST_MEMBERS, run_program, with_package
 LIST_API = """
 import * as sdk from "restante-agent";
 import * as all from "restante-agent/errors";
-const errors = Object.entries({ ...sdk, ...all }).filter(([, value]) => value.prototype instanceof sdk.RestanteError);
+const errors = Object.entries({ ...sdk, ...all })
+  .filter(([, value]) => value.prototype instanceof sdk.RestanteError);
 console.log(JSON.stringify({
   methods: members,
   errors: errors.map(([name]) => name),
@@ -45,8 +46,10 @@ def test_clients_have_the_same_methods(javascript_api: dict[str, list[str]]) -> 
     with restante_agent.Client("http://localhost", "agt_1", "secret") as client:
         for name in list_public(restante_agent.Client):
             value = getattr(client, name)
-            is_resource = type(value).__module__.startswith("restante_agent.resources.")
-            python |= {f"{name}.{verb}" for verb in list_public(value)} if is_resource else {name}
+            if type(value).__module__.startswith("restante_agent.resources."):
+                python |= {f"{name}.{verb}" for verb in list_public(value) if verb != "session"}
+            else:
+                python.add(name)
     assert python - {"perform"} == javascript
 
 

@@ -7,11 +7,11 @@
  */
 import { NotificationListener, SharedStream } from "./stream.js";
 import { DowntimeLog } from "./downtime.js";
-import { omitNulls, randomId } from "./encoding.js";
+import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
-import { checkNames, checkRange } from "./options.js";
+import { checkNames, checkRange, omitUndefined } from "./options.js";
 import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
@@ -51,7 +51,7 @@ export class Agent {
   #stoppedBeforeRun = false;
 
   constructor(client, handler, options = {}) {
-    this.#options = { ...DEFAULT_OPTIONS, ...omitNulls(checkNames("Agent", OPTIONS, options)) };
+    this.#options = { ...DEFAULT_OPTIONS, ...omitUndefined(checkNames("Agent", OPTIONS, options)) };
     checkArguments(client, handler, this.#options);
     this.client = client;
     this.handler = handler;
@@ -93,7 +93,7 @@ function checkArguments(client, handler, { projects, recovery, log, outageErrors
   if (!client?.core) throw new errors.ConfigurationError("client is not a Client. Call new Agent(client, handler).");
   checkFunction("handler", handler);
   if (recovery) checkFunction("recovery", recovery);
-  LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log[level]));
+  LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log?.[level]));
   if (projects && !Array.isArray(projects)) {
     throw new errors.ConfigurationError(`projects must be an array, but its type is ${typeof projects}.`);
   }

@@ -12,7 +12,7 @@ import {
   proxyLimitError,
   send,
 } from "./http.js";
-import { checkNames, checkRange, toFields } from "./options.js";
+import { checkNames, checkRange, omitUndefined, toFields } from "./options.js";
 import { platform } from "./platform.js";
 import { RequestSigner } from "./signing.js";
 import { LazyState } from "./state.js";
@@ -280,7 +280,7 @@ export function checkOverrides(options = {}) {
       `${JSON.stringify(traceparent)} is not a traceparent. Use the form 00-<32 hex digits>-<16 hex digits>-01.`,
     );
   }
-  return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+  return omitUndefined(options);
 }
 
 /** Return the origin of the server's URL. Plain HTTP is allowed only on loopback, because requests carry secrets. */

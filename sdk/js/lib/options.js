@@ -5,11 +5,14 @@ import { ConfigurationError } from "./errors.js";
 /** The fields that hold the application's own JSON. Nothing inside them is renamed. */
 const DATA_FIELDS = ["payload", "result", "progress", "value"];
 
+/** Return the options that are not undefined, so that the others keep their defaults. */
+export const omitUndefined = (options) => Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+
 /** Return `options` with their names in snake case, at every level. Converting twice changes nothing. */
 export function toWire(options = {}) {
   if (Array.isArray(options)) return options.map(toWire);
   if (!isObject(options) || options.toJSON) return options;
-  const fields = Object.entries(options).filter(([, value]) => value !== undefined);
+  const fields = Object.entries(omitUndefined(options));
   const rename = (name) => name.replace(/[A-Z]/g, "_$&").toLowerCase();
   return Object.fromEntries(fields.map(([name, value]) => [rename(name), DATA_FIELDS.includes(name) ? value : toWire(value)]));
 }
