@@ -88,7 +88,7 @@ BY_PACKAGE = {
     "restante_server/fairness": "*",
     "restante_server/jobs": "base cleanup heartbeat notifications round_robin",
     "restante_server/serving": "shutdown sockets",
-    "sdk": "checks reader webhook",
+    "sdk": "checks public_interface reader webhook",
     "sdk/auth": "device_flow refresh signing store",
     "sdk/cli": "connect errors",
     "sdk/client": "api_types ask async_client client",
