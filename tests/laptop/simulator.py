@@ -195,7 +195,7 @@ class Laptop:
             "LAPTOP_HOST_NAME": "at-home",
         }
         log_in_home(
-            simulation, self.home, simulation.account.client_id, operator=simulation.sign_in()
+            simulation, self.home, simulation.account.client_id, member=simulation.sign_in()
         )
 
     def start(self, *argv: str | Path) -> None:

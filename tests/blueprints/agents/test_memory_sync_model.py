@@ -20,6 +20,7 @@ from hypothesis.stateful import run_state_machine_as_test as run_machine
 from sqlalchemy import Engine, select
 
 from restante.ids import Prefix, decode_id
+from restante.models import coordination
 from restante.operations.restore import restore_inboxes, restore_memory
 from restante_agent.client import Client
 from restante_agent.errors import ApiError, CursorGone, RestanteError
@@ -219,9 +220,9 @@ class MemorySyncMachine(RuleBasedStateMachine):
         keys = self.world.state.database.run(
             lambda s: (
                 s.execute(
-                    select(MemoryEntry.entry_key).where(
-                        MemoryEntry.agent_id == agent_id,
-                        MemoryEntry.deleted_at.is_(None),
+                    select(coordination.MemoryEntry.entry_key).where(
+                        coordination.MemoryEntry.agent_id == agent_id,
+                        coordination.MemoryEntry.deleted_at.is_(None),
                     )
                 )
                 .scalars()
