@@ -238,6 +238,7 @@ def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str
 
 @router.post(
     "/inbox/commit",
+    delivery=True,
     access=own_agent(ScopeAction.CLAIM),
     summary="Commit a cursor",
     description="Completes the pending events up to and including a cursor, at most 1,000 per "

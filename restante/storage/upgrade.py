@@ -31,6 +31,7 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 
 from restante.models.base import TABLE_OPTIONS
 from restante.models.types import Hash
+from restante.storage.failures import error_code
 
 JOURNAL_TABLE = "restante_alembic_journal"
 
@@ -210,7 +211,9 @@ class Journal:
         try:
             connection.exec_driver_sql(statement, parameters)
         except DBAPIError as error:
-            if error.orig is None or error.orig.args[0] not in _ALREADY_APPLIED:
+            code = error_code(error)
+            # MariaDB reports an existing foreign key as a failure to create the table.
+            if code not in _ALREADY_APPLIED and not (code == 1005 and "errno: 121" in str(error)):
                 raise
             if not is_repeat:
                 # This is a real conflict. The next run must not mistake it for its own work.

@@ -61,7 +61,7 @@ def test_interrupted_upgrade_fills_the_columns_of_all_events(empty_database_url:
     engine, batches = make_engine(empty_database_url), []
 
     def interrupt(_connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
-        if statement.startswith("UPDATE restante_agent_inbox"):
+        if statement.startswith("UPDATE restante_agent_inbox SET type"):
             batches.append(statement)
             if len(batches) == 2:
                 raise InterruptedError
