@@ -142,7 +142,7 @@ def test_commit_skips_events_changed_concurrently(
         cancel_module.cancel(session, inbox.tenant.service, published[3].event_id, "no longer")
         assert held
 
-    just_after(monkeypatch, commit_module, "_find_candidates", change)
+    just_after(monkeypatch, commit_module, "_list_candidates", change)
     done = inbox.run(lambda s: commit_through(s, inbox.agent, 5, None))
     assert done == (1, False)
     ids = [Event.of(text).id for text in inbox.page().events]
@@ -162,7 +162,7 @@ def test_commit_skips_an_event_that_expires_before_the_lock(
             context(session), clock_offset=inbox.database.clock_offset + timedelta(hours=1)
         )
 
-    just_after(monkeypatch, commit_module, "_find_candidates", wait)
+    just_after(monkeypatch, commit_module, "_list_candidates", wait)
     assert inbox.run(lambda s: commit_through(s, inbox.agent, 1, None)) == (0, False)
     assert inbox.state(event) is State.CLAIMABLE
 
