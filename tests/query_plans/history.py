@@ -11,6 +11,7 @@ from sqlalchemy import Column, Connection, insert, text
 from restante.lifecycle import State
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
+from restante.models.types import ConvertedText, without_conversion
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from testkit.factories import AgentInbox
 
@@ -71,13 +72,15 @@ def add_history(connection: Connection, inbox: AgentInbox, numbers: range, at: d
             time = at - timedelta(seconds=number)
             row = {c.name: owners.get(c.name) or _make_value(c, number, time) for c in required}
             rows.append(row | {key: time if v is AT else v for key, v in given.items()})
-        connection.execute(insert(table), rows)
+        connection.execute(insert(without_conversion(table)), rows)
     connection.commit()
     names = ", ".join(TABLE_PREFIX + name for name in HISTORY)
     connection.execute(text(f"ANALYZE TABLE {names}")).all()
 
 
 def _make_value(column: Column[Any], number: int, time: datetime) -> Any:
+    if isinstance(column.type, ConvertedText):
+        return next(iter(column.type.load)) if isinstance(column.type.load, type) else "[]"
     kind = column.type.python_type
     if kind is datetime:
         return time + timedelta(days=column.name in ("expires_at", "prune_at"))

@@ -136,7 +136,7 @@ def test_listed_folders_exist() -> None:
     assert [folder for folder in folders if not (TESTS / folder).is_dir()] == []
 
 
-def test_only_the_storage_package_tells_mariadb_from_mysql() -> None:
+def test_only_storage_and_models_tell_mariadb_from_mysql() -> None:
     """A package that does so needs its tests in `ALL_DATABASES_FOLDERS`."""
     branching = {
         path.relative_to(TESTS.parent).parts[:2]
@@ -144,4 +144,4 @@ def test_only_the_storage_package_tells_mariadb_from_mysql() -> None:
         for path in (TESTS.parent / package).rglob("*.py")
         if re.search(r'is_mariadb|"mariadb"|"MariaDB"', path.read_text())
     }
-    assert branching == {("restante", "storage")}
+    assert branching == {("restante", "storage"), ("restante", "models")}  # For column types.
