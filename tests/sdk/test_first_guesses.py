@@ -180,6 +180,7 @@ def test_webhook_handler_follows_the_same_rules() -> None:
         (lambda delivery: delivery["text"], r"event.payload\['text'\]"),
         (lambda delivery: delivery.event["payload"], r"event.payload\.$"),
         (lambda delivery: delivery.data, "delivery.event.payload"),
+        (lambda delivery: delivery.attempt, "delivery.event.attempts"),
         (lambda delivery: delivery.ack(), "return a result"),
     ],
 )

@@ -1,6 +1,6 @@
 /** The client's resources. Each export becomes the property of the same name, such as `client.rooms`. */
 import { randomId } from "./encoding.js";
-import { NotFound, UnexpectedResponse } from "./errors.js";
+import { ConfigurationError, NotFound, UnexpectedResponse } from "./errors.js";
 import { parseBody } from "./http.js";
 import { checkNames, toFields } from "./options.js";
 import { toPublication, withType } from "./publication.js";
@@ -97,6 +97,7 @@ export const rooms = (core) => ({
 
 export const schedules = (core) => ({
   async create(name, cron, event, options) {
+    if (!event) throw new ConfigurationError("The event is missing. Call schedules.create(name, cron, { to, payload }).");
     const body = { ...toFields(options), name, cron, event: await toRecurringEvent(core, event) };
     return create(core, "/api/v1/schedules", body, "schedule_id", publishScope(body.event.project));
   },

@@ -75,6 +75,8 @@ export class Turn {
 /** Thrown by a handler to fail the attempt with a specific error code. */
 export class AttemptFailed extends errors.RestanteError {
   constructor(code, message = "", options = {}) {
+    if (message?.constructor === Object)
+      throw new errors.ConfigurationError("The message is an object. Call new AttemptFailed(code, message, options).");
     checkOptions("AttemptFailed", options, ["outcome", "delaySeconds", "reference"]);
     const { outcome, delaySeconds = null, reference } = options;
     super(message ? `${code}: ${message}` : code);

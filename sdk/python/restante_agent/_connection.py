@@ -36,10 +36,10 @@ class ConnectionSettings:
         return self.secret_file is not None or bool(self.secret)
 
     def open_client(self, **options: Any) -> Client:
-        return Client(**self._get_credentials(), **self._get_options(), **options)
+        return Client(**self.resolve_credentials(), **self._get_options(), **options)
 
     def open_async_client(self, **options: Any) -> AsyncClient:
-        return AsyncClient(**self._get_credentials(), **self._get_options(), **options)
+        return AsyncClient(**self.resolve_credentials(), **self._get_options(), **options)
 
     def find_login(self) -> SavedLogin:
         return find_login(self.url, self.client_id, base=self.state_dir)
@@ -78,7 +78,7 @@ class ConnectionSettings:
     def _get_options(self) -> dict[str, Any]:
         return {"state_dir": self.state_dir, "proxy": self.proxy, "ca_file": self.ca_file}
 
-    def _get_credentials(self) -> dict[str, Any]:
+    def resolve_credentials(self) -> dict[str, Any]:
         if not self.has_secret:
             return {"base_url": self.url or "", "client_id": self.client_id or None}
         url = self.require_url()
@@ -97,10 +97,9 @@ class ConnectionSettings:
             logins = list_logins(validate_base_url(url), client_id, base=self.state_dir)
             if (named := choose_login(logins)) is None:
                 raise ConfigurationError(
-                    "A client secret is set, so --agent or RESTANTE_CLIENT_ID must be the ID (agt_… or"
-                    " svc_…) that it belongs to. A name needs a login, and this machine has none with"
-                    " that name. To use one, run `unset RESTANTE_CLIENT_SECRET`, omit"
-                    " --client-secret-file, and run `restante-agent login --agent NAME`."
+                    "A client secret is set, and it needs an ID (agt_… or svc_…), not a name. To use the"
+                    " secret, omit --agent and keep its ID in RESTANTE_CLIENT_ID. To use a name, run `unset"
+                    " RESTANTE_CLIENT_SECRET`, omit --client-secret-file, and run `restante-agent login`."
                 )
             client_id = named.agent_id
         return {"base_url": url, "client_id": client_id, "client_secret": secret}

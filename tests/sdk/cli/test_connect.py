@@ -171,6 +171,13 @@ def test_name_selects_a_login_also_after_a_refresh() -> None:
         assert client.agent_id == REVIEWER
 
 
+def test_whoami_with_a_secret_resolves_a_name_like_other_commands() -> None:
+    runner = CliRunner(env={"RESTANTE_URL": URL, "RESTANTE_CLIENT_SECRET": "a-secret"})
+    assert runner.invoke(main, ["whoami", "--agent", "typo"]).exit_code == 2
+    result = runner.invoke(main, ["whoami", "--agent", "author", "--json"])
+    assert json.loads(result.stdout) == {"url": URL, "client_id": AUTHOR, "credential": "secret"}
+
+
 def test_configuration_is_printed_before_the_first_login() -> None:
     other = ("claude", "--url", "https://other.example")
     assert "run `connect` again" in connect(*other).stderr

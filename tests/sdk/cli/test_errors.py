@@ -50,5 +50,5 @@ def test_secret_of_another_client_is_named_as_the_cause(monkeypatch: pytest.Monk
 
 def test_secret_with_a_name_that_has_no_login_gets_both_remedies(tmp_path: Path) -> None:
     connection = Connection("https://inbox.example", "reviewer", "secret", None, tmp_path)
-    with pytest.raises(ConfigurationError, match=r"must be the ID.*restante-agent login"):
+    with pytest.raises(ConfigurationError, match=r"omit --agent.*restante-agent login"):
         connection.open_client()

@@ -132,7 +132,7 @@ async def network(world: World, monkeypatch: pytest.MonkeyPatch) -> Network:
 
     def create_client(connection: Connection, **options: Any) -> AsyncClient:
         return AsyncClient(
-            **connection._get_credentials(),
+            **connection.resolve_credentials(),
             state_dir=connection.state_dir,
             http_client=httpx2.AsyncClient(transport=network),
             _sleep=lambda _: anyio.lowlevel.checkpoint(),

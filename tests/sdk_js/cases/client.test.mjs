@@ -22,6 +22,11 @@ test("an unsafe URL and conflicting credentials are rejected", () => {
   assert.equal(construct({ baseUrl: "https://inbox.example/" })().core.baseUrl, "https://inbox.example");
 });
 
+test("schedules.create with a single object shows its usage", async () => {
+  const created = createFixture().client.schedules.create({ name: "daily", cron: "@daily", to: AGENT, payload: {} });
+  await assert.rejects(created, /schedules.create\(name, cron, /);
+});
+
 test("publish is retried with the same idempotency key and respects Retry-After", async () => {
   const { clock, inbox, client } = createFixture();
   const failures = [

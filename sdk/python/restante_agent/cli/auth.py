@@ -170,8 +170,10 @@ def logout(connection: Connection, *, local: bool) -> None:
 @pass_connection
 def whoami(connection: Connection) -> None:
     """Show which credentials the commands use. The server is not contacted."""
-    identity = {"url": connection.url, "client_id": connection.client_id, "credential": "secret"}
-    if not connection.has_secret:
+    if connection.has_secret:
+        client_id = connection.resolve_credentials()["client_id"]
+        identity = {"url": connection.url, "client_id": client_id, "credential": "secret"}
+    else:
         store = connection.find_login()
         tokens, key_source = None, store.place()
         try:

@@ -56,9 +56,9 @@ class Delivery:
             if not name.startswith("_") and hasattr(ClaimedEvent, name):
                 return getattr(self.event, name)
             raise AttributeError(
-                f"A Delivery has no attribute {name!r}. The data is in delivery.event.payload, and"
-                " the ID in delivery.event.event_id. To settle the event, return a result,"
-                " Release() or Reject(reason)."
+                f"A Delivery has no attribute {name!r}. The data is in delivery.event.payload, the ID"
+                " in delivery.event.event_id, and the attempt number in delivery.event.attempts."
+                " To settle the event, return a result, Release() or Reject(reason)."
             )
 
         def __getitem__(self, key: object) -> Any:
