@@ -63,7 +63,7 @@ BROKEN = Path(__file__).parent / "broken"
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """The clients of a run. There is also one member.
+    """The clients of a run. There is also one operator.
 
     Attributes:
         connections: Simultaneous requests of each producer.
@@ -126,7 +126,7 @@ class SystemUnderTest:
             self.start_client(f"consumer-{number}")
         for number in range(self.workload.readers):
             self.start_client(f"reader-{number}")
-        self.start_client("member-0")
+        self.start_client("operator-0")
 
     def assert_clients_running(self) -> None:
         """Fail if a client has exited by itself."""
@@ -137,7 +137,7 @@ class SystemUnderTest:
         """Start or restart a client process."""
         role, _, number = name.partition("-")
         agents = self.accounts.agents[: self.workload.agents]
-        if role in ("producer", "member"):
+        if role in ("producer", "operator"):
             member, scope = self.accounts.producer, " ".join(SERVICE_SCOPES)
         else:
             member = agents[int(number) % len(agents)]

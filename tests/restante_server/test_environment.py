@@ -42,7 +42,7 @@ AWKWARD_VALUES = (
 @pytest.fixture(autouse=True)
 def _clean_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in os.environ:
-        if name.startswith((PREFIX, "OTEL_")):
+        if name.startswith((PREFIX, "OTEL_")) and not name.startswith("RESTANTE_TEST_"):
             monkeypatch.delenv(name)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))

@@ -113,7 +113,7 @@ def test_fields_keep_their_types_and_cannot_forge_lines_or_other_fields() -> Non
     fields = {"tag": "job", "name_": "sample", "times": 3, "detail": "a status=200\nb"}
     record = logging.makeLogRecord({"msg": "It failed.", **fields})
     assert TEXT.format(record).endswith(
-        r'job name=sampler times=3 detail="a status=200\nb" - It failed.'
+        r'job name=sample times=3 detail="a status=200\nb" - It failed.'
     )
     line = json.loads(JSON.format(record))
     assert (line["name"], line["times"], line["detail"]) == ("sample", 3, fields["detail"])

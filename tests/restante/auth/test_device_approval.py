@@ -161,8 +161,8 @@ def test_wrong_codes_are_also_rate_limited_by_address(
             is None
         )
     with pytest.raises(RateLimited):
-        database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague, audit=FROM))
-    assert database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague)) is None
+        database.run(lambda s: find_device_request(s, "BCDFG", member=colleague, audit=FROM))
+    assert database.run(lambda s: find_device_request(s, "BCDFG", member=colleague)) is None
     database.clock_offset += timedelta(seconds=61)
     assert (
         database.run(lambda s: find_device_request(s, "BCDFG", member=operator, audit=FROM)) is None
