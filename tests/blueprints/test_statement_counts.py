@@ -24,16 +24,16 @@ BUDGETS = {
     ("sqlite", "publish 100"): (1, 1, 8, 5168),
     ("sqlite", "claim, then ack 100"): (2, 2, 15, 6943),
     ("sqlite", "ack with claim 100"): (1, 1, 13, 5933),
-    ("sqlite", "jobs for 1"): (0, 7, 25, 2804),
-    ("sqlite", "jobs for 1000"): (0, 6, 24, 2633),
+    ("sqlite", "jobs for 1"): (0, 7, 25, 4405),
+    ("sqlite", "jobs for 1000"): (0, 6, 24, 4133),
     ("mysql", "publish 1"): (1, 1, 11, 2860),
     ("mysql", "claim, then ack 1"): (2, 2, 19, 7037),
     ("mysql", "ack with claim 1"): (1, 1, 15, 4873),
     ("mysql", "publish 100"): (1, 1, 12, 7026),
     ("mysql", "claim, then ack 100"): (2, 2, 19, 24130),
     ("mysql", "ack with claim 100"): (1, 1, 15, 21494),
-    ("mysql", "jobs for 1"): (0, 7, 33, 10609),
-    ("mysql", "jobs for 1000"): (0, 6, 30, 9961),
+    ("mysql", "jobs for 1"): (0, 7, 33, 12265),
+    ("mysql", "jobs for 1000"): (0, 6, 30, 11427),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
 CALL_MARGIN = 1.1

@@ -88,7 +88,7 @@ class Player(Generic[T]):
 
     def _play(self) -> None:
         try:
-            self._answer = self.database.run(self._once)
+            self._answer = self.database.run(self._once, delivery=True)
         except BaseException as error:  # noqa: BLE001 - re-raised by answer()
             self._error = error
         self._holds.set()

@@ -40,9 +40,13 @@ AWKWARD_VALUES = (
 
 
 @pytest.fixture(autouse=True)
-def _clean_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _clean_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
+) -> None:
+    if "migrated_database_url" in request.fixturenames:  # It finds its server in the environment.
+        request.getfixturevalue("migrated_database_url")
     for name in os.environ:
-        if name.startswith((PREFIX, "OTEL_")) and not name.startswith("RESTANTE_TEST_"):
+        if name.startswith((PREFIX, "OTEL_")):
             monkeypatch.delenv(name)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("RESTANTE_INSTANCE", str(tmp_path))

@@ -21,7 +21,9 @@ def run_group(
     inbox: AgentInbox, operation: Callable[[Session, Sequence[Any]], Any], *requests: Any
 ) -> Any:
     """Run requests in one transaction that may not wait, and return their outcomes."""
-    return inbox.database.run(lambda session: operation(session, requests), wait=False)
+    return inbox.database.run(
+        lambda session: operation(session, requests), delivery=True, wait=False
+    )
 
 
 def publish_request(

@@ -52,7 +52,7 @@ from restante.lifecycle import PENDING_STATES
 from restante.models.accounts import Client, Project
 from restante.models.inbox import Inbox, LeaseEntry, ScheduledEvent
 from restante.models.stats import ALL_PROJECTS_ID
-from restante.storage.delivery_session import DeliverySession
+from restante.storage.application import JoinedTransaction
 from restante.storage.statements import CompiledStatement
 
 COUNT_LIFETIME = timedelta(seconds=60)
@@ -195,7 +195,7 @@ class Capacity:
         return count + added <= limit
 
     def _lower_inbox_bounds(self, backlog: Backlog, pending: int) -> None:
-        if not isinstance(self._session, DeliverySession):
+        if isinstance(self._session, JoinedTransaction):
             return  # An application's session may have counted in an old snapshot.
         claimed, elsewhere = _query(self._session, _CLAIMED_AND_ELSEWHERE, backlog, IN_FLIGHT_CAP)
         if elsewhere < IN_FLIGHT_CAP:

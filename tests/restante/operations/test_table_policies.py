@@ -72,7 +72,7 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
         for table, policy in POLICIES.items()
         if isinstance(policy.pruning, PrunedBy) and policy.pruning not in deleted_by[table]
     } == {}
-    for table in (InboxEvent.__table__, EventFailure, EventHistory):
+    for table in (InboxEvent.__table__, EventFailure.__table__, EventHistory.__table__):
         query = select(table.c.event_id)
         left = database.run(lambda s, query=query: set(s.scalars(query)))
         assert left == {full.quarantined_id}, table.name
