@@ -44,6 +44,9 @@ def apply_and_hash(engine: Engine, revision: str) -> str:
 
     def record(_connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
         if WRITE.match(statement) and "restante_alembic_" not in statement:
+            statement = statement.replace(
+                "DROP CONSTRAINT ck_", "DROP CHECK ck_"
+            )  # MariaDB's form.
             lines = re.sub('["`]', "", statement).splitlines()  # Reserved words vary by server.
             # The order of a table's indexes and constraints can differ between runs.
             statements.append(sorted(line.strip(" \t,") for line in lines))

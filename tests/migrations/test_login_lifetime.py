@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from sqlalchemy import insert, select
+from sqlalchemy import column, insert, select, table
 
 from restante.models.auth import Login, RefreshToken
 from restante.storage.engine import make_engine
@@ -23,11 +23,18 @@ def test_only_live_logins_last_until_their_expiry(empty_database_url: str) -> No
             owner = {"principal_id": id_, "tenant_id": id_, "client": "client", "scopes": ""}
             family = {"refreshed_at": used_at, "expires_at": end}
             token = {"token_hash": id_ * 2, "expires_at": used_at + timedelta(days=30)}
+            tenant = {
+                "tenant_id": id_,
+                "name": id_.hex(),
+                "require_signatures": True,
+                "created_at": now,
+            }
+            connection.execute(insert(table("restante_tenant", *map(column, tenant))), tenant)
             connection.execute(insert(Login), {**shared, **owner, **family})
             connection.execute(insert(RefreshToken), {**shared, **token})
     upgrade(engine, MIGRATIONS)
     with engine.connect() as connection:
-        for table in (Login.__table__, RefreshToken.__table__):
-            live, idle = connection.scalars(select(table.c.expires_at).order_by(table.c.family_id))
+        for model in (Login, RefreshToken):
+            live, idle = connection.scalars(select(model.expires_at).order_by(model.family_id))
             assert idle < now < live == end
     engine.dispose()

@@ -4,12 +4,27 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from sqlalchemy import insert, select
+from sqlalchemy import column, insert, select, table
 
 from restante.models.bulk import BulkJob, BulkJobItem
 from restante.storage.engine import make_engine
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
+
+ZEROS = dict.fromkeys(
+    [
+        "forced",
+        "stagger_ms",
+        "matched",
+        "later_settled",
+        "beyond_dedup_horizon",
+        "capped",
+        "total",
+        "done",
+        "skipped",
+    ],
+    0,
+)
 
 
 def test_upgrade_stops_only_patch_jobs(empty_database_url: str) -> None:
@@ -25,8 +40,11 @@ def test_upgrade_stops_only_patch_jobs(empty_database_url: str) -> None:
     with engine.begin() as connection:
         for number, job in enumerate(old_jobs):
             id_ = bytes([number] * 16)
-            connection.execute(insert(BulkJob).values(job_id=id_, **shared, **job))
-            connection.execute(insert(BulkJobItem).values(job_id=id_, ordinal=0, event_id=id_))
+            for name, row in (
+                ("restante_triage_job", {"job_id": id_, **ZEROS, **shared, **job}),
+                ("restante_triage_item", {"job_id": id_, "ordinal": 0, "event_id": id_}),
+            ):
+                connection.execute(insert(table(name, *map(column, row))), row)
     upgrade(engine, MIGRATIONS)
     with engine.connect() as connection:
         jobs = connection.execute(select(BulkJob.__table__).order_by(BulkJob.job_id)).all()

@@ -31,7 +31,7 @@ def test_rows_arrive_with_the_next_statement_and_only_once(database: TestDatabas
         assert received == [(1,)]
 
     received: list[object] = []
-    database.run(work)
+    database.run(work, delivery=True)
     assert received == [(1,)]
 
 
@@ -46,4 +46,4 @@ def test_rejecting_read_prevents_the_commit_even_if_errors_are_caught(
                 statement.rows(session, {})
 
     with pytest.raises(PermissionError):
-        database.run(work)
+        database.run(work, delivery=True)

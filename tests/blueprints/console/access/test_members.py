@@ -74,7 +74,7 @@ def test_role_change_ends_sessions_and_applies_at_next_sign_in(
     path = f"/members/{staff.public_id}"
     admin.get(path)
     assert admin.send(f"{path}/role", role="tenant_admin").headers["Location"] == path
-    assert audit_entries(world)[-1].reason == "role changed from member to tenant_admin"
+    assert audit_entries(world)[-1].reason == "role changed from operator to tenant_admin"
     assert his.get("/overview").headers["Location"].startswith("/sign-in")
     his.signs_in(staff)
     assert his.get("/settings").status_code == 200
