@@ -146,6 +146,7 @@ def _measure(work: Callable[[Session], Any], cost: Cost, session: Session) -> An
     with statements_of(session.connection().engine) as heard:
         result = work(session)
         cost.statements += heard
+    session.flush()
     cost.rows += _handled(session) - before - own
     return result
 

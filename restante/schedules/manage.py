@@ -310,7 +310,8 @@ def _get_for_change(
 
 
 def _select_schedules(session: Session, caller: Caller) -> Select[Schedule]:
-    query = select(Schedule).join(Schedule.project).options(contains_eager(Schedule.project))
+    # With an inner join, MySQL can start at the project and read all of its schedules.
+    query = select(Schedule).outerjoin(Schedule.project).options(contains_eager(Schedule.project))
     if isinstance(caller, AdminCaller):
         caller.require(Permission.SCHEDULES_READ)
         return query.where(Schedule.tenant_id == caller.tenant_id)
