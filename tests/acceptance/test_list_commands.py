@@ -79,7 +79,7 @@ def test_member_list_is_per_tenant_and_omits_sign_in_links(
     found = sqlite_command.json("member", "list", "--tenant", "acme")
     assert [(o["member_id"], o["role"], o["status"]) for o in found["members"]] == [
         (ann, "tenant_admin", "invited"),
-        (bob, "member", "disabled"),
+        (bob, "operator", "disabled"),
     ]
     assert found["members"][0].keys() == {
         *("member_id", "email", "role", "status"),

@@ -53,7 +53,7 @@ def commit_before_event(requests: Any) -> None:
 def expire_without_recheck(timers: Any) -> None:
     """Expire events that were due earlier, without checking them again."""
     locks, rows = timers.locks, timers.locks.rows
-    event_id = locks.agent_inbox.c.event_id
+    event_id = locks.InboxEvent.event_id
     query = rows.join_content(rows.select_by_event_id(*locks.columns_of(locks.LockedEvent)))
 
     def lock_late(session: Any, events: Any, *, skip_locked: bool) -> Any:
