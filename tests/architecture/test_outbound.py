@@ -31,7 +31,7 @@ REASONS = {
     (
         "restante_server/cli/proxy_check.py",
         "http.client",
-    ): "doctor --url: the member's own address, given by him",
+    ): "doctor --url: the URL that the administrator passes",
     ("restante_server/cli/proxy_check.py", "urllib.request"): "the same",
     ("restante/members/oidc_client.py", "authlib.oauth2.client"): (
         "it has no transport of its own, and is given a session that calls restante.egress"
