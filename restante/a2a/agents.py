@@ -57,16 +57,9 @@ class Channel:
 
 def get_agent(session: Session, public_id: str, *, or_removed: bool = False) -> Client:
     """Return an agent of any tenant. Raises NotFound if it is unknown, not A2A or (by default) removed."""
-    query = (
-        select(Client)
-        .options(joinedload(Client.tenant, innerjoin=True))
-        .where(
-            Client.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16)),
-            Client.a2a,
-            not_suspended(Client),
-        )
-    )
-    agent = session.scalar(query)
+    has_id = Client.principal_id == (decode_id(Prefix.AGENT, public_id) or bytes(16))
+    query = select(Client).options(joinedload(Client.tenant, innerjoin=True))
+    agent = session.scalar(query.where(has_id, Client.a2a, not_suspended(Client)))
     if agent is None or (agent.status is ClientStatus.REMOVED and not or_removed):
         raise NotFound(_NOT_FOUND)
     return agent

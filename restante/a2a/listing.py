@@ -47,12 +47,8 @@ def list_tasks(
     Raises:
         InvalidParams: The token is not from a list with the same caller, agent and filter.
     """
-    list_key = (
-        "a2a tasks",
-        channel.caller.public_id,
-        channel.agent_id.hex(),
-        *map(repr, astuple(task_filter)),
-    )
+    filters = map(repr, astuple(task_filter))
+    list_key = ("a2a tasks", channel.caller.public_id, channel.agent_id.hex(), *filters)
     try:
         after = pagination.decode(session, list_key, token)
     except PageTokenInvalid:

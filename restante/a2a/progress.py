@@ -133,10 +133,8 @@ def end_message(
     _close_events(session, [event_id])
     for artifact in outcome.artifacts:
         writer.add_artifact(artifact)
-    if (
-        outcome.state is TaskState.INPUT_REQUIRED
-        and writer.task.stored_bytes >= tasks.MAX_TASK_BYTES
-    ):
+    is_full = writer.task.stored_bytes >= tasks.MAX_TASK_BYTES
+    if outcome.state is TaskState.INPUT_REQUIRED and is_full:
         outcome = Outcome.with_text(
             TaskState.FAILED,
             f"The agent asked for more input, but the task has reached its limit of "

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from typing import Any
 
 import orjson
@@ -15,7 +14,7 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams, UnsupportedOperation
 from restante.a2a.models import CallerMessage, TaskState
 from restante.a2a.progress import describe_quarantine, end_message
-from restante.accounts.names import NO_CONTROLS_PATTERN
+from restante.accounts.names import has_no_controls
 from restante.context import context
 from restante.errors import NotFound, PayloadTooLarge
 from restante.ids import Prefix, decode_id, encode_id, new_id
@@ -185,9 +184,7 @@ def _serialize_payload(session: Session, payload: dict[str, Any]) -> bytes:
 
 def _derive_correlation_id(context_id: str) -> str:
     """Return the context id, or its hash if it is not a valid correlation id."""
-    if len(context_id) <= MAX_CORRELATION_ID_LENGTH and re.fullmatch(
-        NO_CONTROLS_PATTERN, context_id
-    ):
+    if len(context_id) <= MAX_CORRELATION_ID_LENGTH and has_no_controls(context_id):
         return context_id
     return f"sha256:{hash_key(context_id).hex()}"
 

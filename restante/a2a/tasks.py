@@ -122,11 +122,8 @@ def lock_ordering_key(session: Session, task: Task) -> None:
 def lock_events(session: Session, event_ids: Collection[bytes]) -> None:
     """Lock events whose ordering keys are locked. Only a claim can be holding one of them."""
     if event_ids:
-        session.execute(
-            select_by_event_id(InboxEvent.state)
-            .where(InboxEvent.event_id.in_(sorted(event_ids)))
-            .with_for_update()
-        ).all()
+        query = select_by_event_id(InboxEvent.state).with_for_update()
+        session.execute(query.where(InboxEvent.event_id.in_(sorted(event_ids)))).all()
 
 
 def create_task(session: Session, task: Task) -> TaskWriter:

@@ -57,11 +57,7 @@ class AdminCaller:
             SudoRequired: The member has the permission, but must re-authenticate first.
         """
         if self.role is None:
-            scopes = [
-                scope
-                for permission in permissions
-                for scope in roles.scopes_for_permission(permission)
-            ]
+            scopes = [scope for p in permissions for scope in roles.scopes_for_permission(p)]
             if not scopes:
                 description = roles.RULES[permissions[0]].description
                 raise NoSingleScope(f"Only a member can {description}. Use the console.")

@@ -70,11 +70,9 @@ def create_agent(
         grants=scopes,
         audit=audit,
         with_secret=with_secret,
-        columns={
-            "capabilities": tuple(check_capabilities(capabilities)),
-            "description": _check_description(description),
-            "a2a": a2a,
-        },
+        capabilities=tuple(check_capabilities(capabilities)),
+        description=_check_description(description),
+        a2a=a2a,
     )
     session.execute(
         insert(Inbox).values(
@@ -112,9 +110,8 @@ def _check_description(description: str | None) -> str | None:
             f"must have at most {MAX_DESCRIPTION_LENGTH} characters, but has {len(description)}",
         )
     # A command-line argument that is not valid UTF-8 contains surrogates.
-    if not re.fullmatch(DESCRIPTION_PATTERN, description) or re.search(
-        "[\ud800-\udfff]", description
-    ):
+    has_surrogate = re.search("[\ud800-\udfff]", description)
+    if has_surrogate or not re.fullmatch(DESCRIPTION_PATTERN, description):
         raise ValidationFailed.at("/description", DESCRIPTION_MESSAGE)
     return description
 

@@ -52,13 +52,9 @@ def list_clients(
     admin.require(Permission.AGENTS_READ)
     filters = (status or "", name or "", name_part or "")
     list_key = ("machines", admin.tenant_id.hex(), kind.value, *filters)
-    query = select(Client).where(
-        Client.tenant_id == admin.tenant_id,
-        Client.kind == kind.value,
-        Client.status != ClientStatus.REMOVED.value
-        if status is None
-        else Client.status == status.value,
-    )
+    query = select(Client).where(Client.tenant_id == admin.tenant_id, Client.kind == kind)
+    has_status = Client.status == status if status else Client.status != ClientStatus.REMOVED
+    query = query.where(has_status)
     if name is not None:
         query = query.where(Client.name == name)
     if name_part:
@@ -80,12 +76,8 @@ def get_client(
         locked: Lock the client, so that no other transaction can change it, its grants or its
             credentials.
     """
-    client_id = decode_id(kind.prefix, public_id)
-    conditions = (
-        Client.principal_id == client_id,
-        Client.tenant_id == tenant_id,
-        Client.kind == kind.value,
-    )
+    has_id = Client.principal_id == decode_id(kind.prefix, public_id)
+    conditions = has_id, Client.tenant_id == tenant_id, Client.kind == kind
     if locked:
         session.execute(select(Client.principal_id).where(*conditions).with_for_update())
     return get_or_raise(session, select(Client).where(*conditions))

@@ -55,10 +55,8 @@ def add_client_secret(
 ) -> tuple[Credential, str]:
     """Return a new credential and its secret. Only a hash of the secret is stored."""
     secret = new_secret(_SECRET_PREFIX)
-    hashed = hash_secret(secret)
-    return add_credential(
-        session, principal_id, CLIENT_SECRET, secret_hash=hashed, **columns
-    ), secret
+    columns["secret_hash"] = hash_secret(secret)
+    return add_credential(session, principal_id, CLIENT_SECRET, **columns), secret
 
 
 def require_fresh_token(session: Session, issued_at: int) -> None:
@@ -151,8 +149,8 @@ def enroll_client(
     name: str,
     grants: Sequence[Scope],
     audit: AuditContext,
-    columns: dict[str, Any] | None = None,
     with_secret: bool = True,
+    **columns: Any,
 ) -> EnrolledClient:
     """Create a client with its grants and a first secret.
 
@@ -175,17 +173,9 @@ def enroll_client(
     is_live = Client.status != ClientStatus.REMOVED.value
     cap.reserve(session, tenant_id, Client.__table__, Client.kind == kind.value, is_live)
     principal_id = new_id()
+    identity = {"principal_id": principal_id, "tenant_id": tenant_id, "kind": kind, "name": name}
+    session.add(Client(**identity, **columns, created_at=database_now(session)))
     with retry_on_duplicate():
-        session.add(
-            Client(
-                principal_id=principal_id,
-                tenant_id=tenant_id,
-                kind=kind,
-                name=name,
-                created_at=database_now(session),
-                **(columns or {}),
-            )
-        )
         session.flush()
     add_grants(session, principal_id, grants)
     secret = add_client_secret(session, principal_id)[1] if with_secret else ""

@@ -164,12 +164,8 @@ def replace_grants(
         admin.require(Permission.GRANTS_WRITE)
         notify(session, agent.id, NEW_GRANTS)
     if withdrawn:
-        session.execute(
-            delete(GrantedScope).where(
-                GrantedScope.principal_id == agent.id,
-                GrantedScope.scope.in_([str(scope) for scope in withdrawn]),
-            )
-        )
+        own = delete(GrantedScope).where(GrantedScope.principal_id == agent.id)
+        session.execute(own.where(GrantedScope.scope.in_([str(scope) for scope in withdrawn])))
     add_grants(session, agent.id, given)
     reasons = [
         *_format_audit_reasons("removed: ", withdrawn),

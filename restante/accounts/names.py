@@ -99,12 +99,9 @@ def display_names(
         }
         if not public_by_id:
             continue
-        rows = session.execute(
-            select(id_column.label("id"), name_column.label("name")).where(
-                id_column.in_(list(public_by_id)), tenant_column == tenant_id
-            )
-        )
-        names |= {public_by_id[row.id]: row.name for row in rows}
+        query = select(id_column, name_column).where(id_column.in_(list(public_by_id)))
+        rows = session.execute(query.where(tenant_column == tenant_id))
+        names |= {public_by_id[row_id]: name for row_id, name in rows}
     return names
 
 
@@ -160,10 +157,7 @@ def find_client_id(
     session: Session, tenant_id: bytes, kind: PrincipalKind, name: str
 ) -> bytes | None:
     """Return the id of the agent or service with this name, even if it is removed, or None."""
-    rows = session.execute(
-        select(Client.principal_id, Client.name).filter_by(
-            tenant_id=tenant_id, kind=kind.value, name=name
-        )
-    )
+    query = select(Client.principal_id, Client.name)
+    rows = session.execute(query.filter_by(tenant_id=tenant_id, kind=kind, name=name))
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     return next((row.principal_id for row in rows.all() if row.name == name), None)

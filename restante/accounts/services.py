@@ -77,11 +77,6 @@ def _require_own_scopes(admin: AdminCaller, requested: Sequence[Scope]) -> None:
 
 
 def _has_scope(admin: AdminCaller, scope: Scope) -> bool:
-    if scope in admin.scopes:
-        return True
     # The tenant-wide publish scope covers every project.
-    return (
-        isinstance(scope, ProjectScope)
-        and scope.action is ScopeAction.PUBLISH
-        and TenantScope.EVENTS_PUBLISH in admin.scopes
-    )
+    publishes = isinstance(scope, ProjectScope) and scope.action is ScopeAction.PUBLISH
+    return scope in admin.scopes or (publishes and TenantScope.EVENTS_PUBLISH in admin.scopes)

@@ -58,12 +58,10 @@ def list_entries(
     times = tuple("" if at is None else at.isoformat() for at in (since, until))
     list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
     query = select(AuditEntry).where(AuditEntry.chain_id == chain_id)
-    for column, value in (
-        (AuditEntry.actor_id, actor),
-        (AuditEntry.target, target),
-    ):
-        if value is not None:
-            query = query.where(column == value)
+    if actor is not None:
+        query = query.where(AuditEntry.actor_id == actor)
+    if target is not None:
+        query = query.where(AuditEntry.target == target)
     if action is not None:
         # Hashes cover the words of an entry, so older entries still call a member an operator.
         spellings = {str(action), re.sub(r"^member\.", "operator.", action)}
@@ -86,30 +84,14 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
     is_entry = and_(AuditEntry.entry_id == raw, AuditEntry.chain_id == chain_id)
     row = get_or_raise(session, select(AuditEntry).where(is_entry))
     intact = entry_hash(vars(row)) == row.entry_hash
-    neighbors = session.execute(
-        select(AuditEntry.number, AuditEntry.entry_id).where(
-            AuditEntry.chain_id == row.chain_id,
-            AuditEntry.number.in_((row.number - 1, row.number + 1)),
-        )
-    ).all()
-    ids = {
-        neighbor.number - row.number: encode_id(Prefix.AUDIT, neighbor.entry_id)
-        for neighbor in neighbors
-    }
-    return ChainedEntry(
-        row,
-        intact,
-        before=ids.get(-1),
-        after=ids.get(1),
-    )
+    before, after = row.number - 1, row.number + 1
+    in_chain = select(AuditEntry.number, AuditEntry.entry_id).where(AuditEntry.chain_id == chain_id)
+    neighbors = session.execute(in_chain.where(AuditEntry.number.in_((before, after))))
+    ids = {number: encode_id(Prefix.AUDIT, entry_id) for number, entry_id in neighbors}
+    return ChainedEntry(row, intact, ids.get(before), ids.get(after))
 
 
 def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int | None:
     """Return the number of the first entry at or after `at`, or None."""
-    query = (
-        select(AuditEntry.number)
-        .where(AuditEntry.chain_id == chain_id, AuditEntry.at >= at)
-        .order_by(AuditEntry.at, AuditEntry.number)
-        .limit(1)
-    )
-    return session.scalar(query)
+    query = select(AuditEntry.number).where(AuditEntry.chain_id == chain_id, AuditEntry.at >= at)
+    return session.scalar(query.order_by(AuditEntry.at, AuditEntry.number).limit(1))

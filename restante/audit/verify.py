@@ -100,7 +100,7 @@ def _is_deleted(session: Session, chain_id: bytes) -> bool:
     status = load_tenant_status(session, chain_id)
     if status is not None:
         return status is TenantStatus.DELETING
-    has_entries = select(literal(1)).where(AuditEntry.chain_id == chain_id).exists()
+    has_entries = exists().where(AuditEntry.chain_id == chain_id)
     return not session.scalar(select(has_entries | _has_chain(literal(chain_id, Id))))
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from sqlalchemy import ColumnElement, delete, select, update
+from sqlalchemy import Select, delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
@@ -23,29 +23,20 @@ def list_approved_logins(
     session: Session, member_id: bytes, *, limit: int | None = None
 ) -> list[Login]:
     """Return the live logins that a member approved, newest first, at most `limit` if given."""
-    return _list_logins(session, Login.approved_by == member_id, limit)
+    query = select_live_logins(session).where(Login.approved_by == member_id)
+    return list(session.scalars(query.order_by(Login.family_id.desc()).limit(limit)))
 
 
 def list_client_logins(session: Session, client_id: str) -> list[Login]:
     """Return the live logins of an OAuth client in all tenants, newest first."""
-    return _list_logins(session, Login.client == client_id, None)
+    query = select_live_logins(session).where(Login.client == client_id)
+    return list(session.scalars(query.order_by(Login.family_id.desc())))
 
 
-def _list_logins(
-    session: Session, condition: ColumnElement[bool], limit: int | None
-) -> list[Login]:
-    query = (
-        select(Login)
-        .join(Login.credential)
-        .where(
-            condition,
-            Login.expires_at > database_now(session),
-            Credential.revoked_at.is_(None),
-        )
-        .order_by(Login.family_id.desc())
-        .limit(limit)
-    )
-    return list(session.scalars(query))
+def select_live_logins(session: Session) -> Select[Login]:
+    """Select the logins that have neither expired nor been revoked."""
+    query = select(Login).join(Login.credential)
+    return query.where(Login.expires_at > database_now(session), Credential.revoked_at.is_(None))
 
 
 def revoke_approved_logins(

@@ -154,9 +154,8 @@ class Authenticator:
     def load_principal(self, session: Session, claims: access_tokens.Claims) -> Principal:
         """Return a token's principal, read in the given transaction. Raises Unauthenticated."""
         lookup = token_state.TokenLookup(claims)
-        return self._build_assumption(
-            session, lookup, token_state.load_snapshot(session, [lookup])
-        ).principal
+        snapshot = token_state.load_snapshot(session, [lookup])
+        return self._build_assumption(session, lookup, snapshot).principal
 
     def confirm(self, session: Session, callers: Sequence[Caller]) -> None:
         """Check that the callers are as assumed, in the round trip of the session's next statement.
@@ -384,7 +383,9 @@ def reauthorize_streams(
     ids: defaultdict[tuple[bytes, str], list[bytes]] = defaultdict(list)
     if project_keys:
         tenants, slugs = (sorted(set(column)) for column in zip(*project_keys, strict=True))
-        query = _PROJECTS if "*" in slugs else _PROJECTS.where(Project.slug.in_(slugs))
+        query = select(Project.tenant_id, Project.slug, Project.project_id)
+        if "*" not in slugs:
+            query = query.where(Project.slug.in_(slugs))
         for row in session.execute(query.where(Project.tenant_id.in_(tenants))):
             for slug in (row.slug, "*"):
                 ids[row.tenant_id, slug].append(row.project_id)
@@ -392,10 +393,3 @@ def reauthorize_streams(
         claims: frozenset(id_ for key in readable.get(claims, ()) for id_ in ids[key])
         for claims in tokens
     }
-
-
-_PROJECTS = select(
-    Project.tenant_id,
-    Project.slug,
-    Project.project_id,
-)

@@ -33,7 +33,7 @@ from restante.models.accounts import Client, PrincipalKind
 from restante.models.auth import CLIENT_SECRET, PUBLIC_JWK, Credential, Login
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
-from restante.storage.loading import count_rows, fetch_one, get_or_raise
+from restante.storage.loading import count_rows, get_or_raise
 from restante.storage.pagination import Page, fetch_page
 
 _MAX_KID_LENGTH = 128
@@ -228,20 +228,15 @@ def revoke_credential(
     admin.require(Permission.CREDENTIALS_REVOKE)
     client = get_client(session, admin.tenant_id, kind, public_id, locked=True)
     raw_id = decode_id(Prefix.KEY, credential_id)
-    conditions = (
-        Credential.credential_id == raw_id,
-        Credential.principal_id == client.id,
-    )
-    query = select(Credential.kind, Credential.revoked_at).where(*conditions)
-    row = fetch_one(session, query.with_for_update())  # A refresh also locks this row first.
+    has_id = Credential.credential_id == raw_id
+    query = select(Credential).where(has_id, Credential.principal_id == client.id)
+    row = get_or_raise(session, query.with_for_update())  # A refresh also locks this row first.
     set_lost_at(session, raw_id, None)
     if row.revoked_at is not None:
-        revoked_at: datetime = row.revoked_at
-        return revoked_at
+        return row.revoked_at
     now = database_now(session)
-    mark_revoked(session, Credential.credential_id == raw_id, now)
-    reason = f"{row.kind} {credential_id}"
-    admin.record(session, Action.CREDENTIAL_REVOKE, client.public_id, reason=reason)
+    _audit(session, admin, Action.CREDENTIAL_REVOKE, client, row)
+    mark_revoked(session, has_id, now)
     return now
 
 

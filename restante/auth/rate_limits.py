@@ -106,31 +106,21 @@ def count_failure(session: Session, subjects: Iterable[str]) -> None:
 
 
 def _increment_counter(session: Session, subject_hash: bytes, now: datetime) -> bool:
-    in_window = FailedAttempt.window_started_at > now - WINDOW
-    result = change_rows(
-        session,
-        update(FailedAttempt)
-        .filter_by(subject_hash=subject_hash)
-        # The order matters: in MySQL, a later assignment sees the result of an earlier one.
-        .ordered_values(
-            (FailedAttempt.failures, case((in_window, FailedAttempt.failures + 1), else_=1)),
-            (
-                FailedAttempt.window_started_at,
-                case((in_window, FailedAttempt.window_started_at), else_=now),
-            ),
-        ),
+    failures, started_at = FailedAttempt.failures, FailedAttempt.window_started_at
+    in_window = started_at > now - WINDOW
+    # The order matters: in MySQL, a later assignment sees the result of an earlier one.
+    statement = update(FailedAttempt).ordered_values(
+        (failures, case((in_window, failures + 1), else_=1)),
+        (started_at, case((in_window, started_at), else_=now)),
     )
-    return bool(result)
+    return bool(change_rows(session, statement.filter_by(subject_hash=subject_hash)))
 
 
 def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> None:
     session.execute(delete(FailedAttempt).where(FailedAttempt.window_started_at <= now - WINDOW))
+    row = {"subject_hash": subject_hash, "failures": 1, "window_started_at": now}
     with retry_on_duplicate():
-        session.execute(
-            insert(FailedAttempt).values(
-                subject_hash=subject_hash, failures=1, window_started_at=now
-            )
-        )
+        session.execute(insert(FailedAttempt).values(row))
 
 
 _OVER_LIMIT = (

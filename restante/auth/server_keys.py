@@ -20,7 +20,6 @@ from joserfc.jwk import OKPKey
 from sqlalchemy import (
     ColumnElement,
     Row,
-    SQLColumnExpression,
     bindparam,
     or_,
     select,
@@ -138,9 +137,7 @@ def list_server_keys(
     return list(session.scalars(query.order_by(ServerKey.created_at, ServerKey.kid)))
 
 
-def _null_or_after(
-    column: Any, now: datetime | SQLColumnExpression[datetime]
-) -> ColumnElement[bool]:
+def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElement[bool]:
     return or_(column.is_(None), column > now)
 
 
@@ -180,7 +177,7 @@ def rotate_keys(
     now = database_now(session)
     purposes = {key.purpose for key in list_server_keys(session, now)} | {KeyPurpose.TOKEN}
     created = [
-        _create_successor(session, secret_keys, purpose, now=now, audit=audit)
+        _create_successor(session, ServerKeys(secret_keys, purpose), now, audit)
         for purpose in sorted(purposes)
     ]
     return RotationResult(tuple(created), tuple(list_server_keys(session, now)), now)
@@ -195,7 +192,7 @@ def rotate_due_keys(session: Session, schedule: KeySchedule) -> int:
     # Another process may have rotated them before we got the lock.
     due = _list_due_purposes(session, schedule, now)
     for purpose in due:
-        _create_successor(session, schedule.secret_keys, purpose, now=now, audit=SERVER)
+        _create_successor(session, ServerKeys(schedule.secret_keys, purpose), now, SERVER)
     return len(due)
 
 
@@ -235,21 +232,15 @@ def remove_server_key(
 
 
 def _create_successor(
-    session: Session,
-    secret_keys: Sequence[str],
-    purpose: KeyPurpose,
-    *,
-    now: datetime,
-    audit: AuditContext,
+    session: Session, keys: ServerKeys, now: datetime, audit: AuditContext
 ) -> str:
-    keys = ServerKeys(secret_keys, purpose)
     old = [key for key in keys.list_live(session, now) if key.signs_until is None]
     if old:
         # This fails unless our secret keys match those of the servers.
         keys.get_signing_key(session, now)
     keys.retire(session, old, now)
     kid, _ = keys.create(session, now)
-    record(session, None, audit, Action.KEYS_ROTATE, kid, reason=f"{purpose} key")
+    record(session, None, audit, Action.KEYS_ROTATE, kid, reason=f"{keys.purpose} key")
     return kid
 
 

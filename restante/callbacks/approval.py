@@ -233,11 +233,9 @@ def _next_challenge_time(hook: Callback, transition: CallbackTransition, now: da
     """
     passed_at = hook.challenged_at or now
     passed_recently = hook.challenge_reason is None and passed_at > now - HOST_LIMIT_WINDOW
-    return (
-        now
-        if transition is CallbackTransition.RESUME and not passed_recently
-        else passed_at + RECHALLENGE_INTERVAL
-    )
+    if transition is CallbackTransition.RESUME and not passed_recently:
+        return now
+    return passed_at + RECHALLENGE_INTERVAL
 
 
 def _check_no_overlap(session: Session, hook: Callback) -> None:
@@ -251,11 +249,8 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
         Callback.callback_id != hook.id,
     )
     for other in session.scalars(others).all():
-        if (
-            other.projects is None
-            or hook.projects is None
-            or not set(other.projects).isdisjoint(hook.projects)
-        ):
+        ours, theirs = hook.projects, other.projects
+        if ours is None or theirs is None or set(ours) & set(theirs):
             raise CallbackConflict(
                 f"The active callback {other.public_id} already delivers this agent's events for "
                 "one of these projects. Suspend or reject that callback first.",

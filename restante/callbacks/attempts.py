@@ -84,16 +84,8 @@ def record_attempt(
         hook.due_at, hook.concurrency = now + IDLE_DELAY, final_concurrency
     session.flush()
     attempt_id, event_id = new_id(), delivery.event_id
-    insert_attempt(
-        session,
-        attempt_id,
-        hook.id,
-        result,
-        event_id=event_id,
-        at=now,
-        attempt=delivery.attempt,
-        next_at=next_at,
-    )
+    columns = {"event_id": event_id, "at": now, "attempt": delivery.attempt, "next_at": next_at}
+    insert_attempt(session, attempt_id, hook.id, result, **columns)
     # An event that was erased during the request must not come back in the response.
     if not result.outcome.is_success and (
         event_id is None or (is_settled and not is_erased(session, event_id))

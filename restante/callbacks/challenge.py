@@ -64,14 +64,7 @@ class Challenge:
 
 def new_challenge(callback_id: bytes, *, url: str, secret: str, now: datetime) -> Challenge:
     """Create a challenge with a new random token."""
-    return Challenge(
-        callback_id,
-        new_id(),
-        url,
-        now + CHALLENGE_LIFETIME,
-        secret=secret,
-        token=new_secret(),
-    )
+    return Challenge(callback_id, new_id(), url, now + CHALLENGE_LIFETIME, secret, new_secret())
 
 
 def check_response(challenge: Challenge, answer: EgressResponse) -> ChallengeFailure | None:
@@ -108,16 +101,10 @@ def count_challenge(
         with retry_on_duplicate():
             session.execute(insert(CallbackHost), new_host)
     now = database_now(session)  # Read the time after taking the lock.
-    sent = session.execute(
-        select(CallbackChallenge.sent_at)
-        .where(
-            CallbackChallenge.host_hash == host_hash,
-            CallbackChallenge.sent_at > now - HOST_LIMIT_WINDOW,
-        )
-        .order_by(CallbackChallenge.sent_at.desc())
-        .limit(MAX_CHALLENGES_PER_HOST)
-    )
-    sent_times = list(sent.scalars())
+    sent_at = CallbackChallenge.sent_at
+    sent = select(sent_at).where(CallbackChallenge.host_hash == host_hash)
+    recent = sent.where(sent_at > now - HOST_LIMIT_WINDOW).order_by(sent_at.desc())
+    sent_times = session.scalars(recent.limit(MAX_CHALLENGES_PER_HOST)).all()
     if len(sent_times) >= MAX_CHALLENGES_PER_HOST:
         remaining = sent_times[-1] + HOST_LIMIT_WINDOW - now
         raise RateLimited(
@@ -125,12 +112,6 @@ def count_challenge(
             "per hour. Retry later.",
             retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
-    session.execute(
-        insert(CallbackChallenge).values(
-            challenge_id=challenge_id,
-            callback_id=callback_id,
-            host_hash=host_hash,
-            sent_at=now,
-        )
-    )
+    ids = {"challenge_id": challenge_id, "callback_id": callback_id, "host_hash": host_hash}
+    session.execute(insert(CallbackChallenge).values(**ids, sent_at=now))
     session.execute(update(CallbackHost).where(is_host).values(challenged_at=now))

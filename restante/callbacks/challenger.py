@@ -212,9 +212,7 @@ class Challenger:
                 cause=classify_egress_error(error),
             )
         reason = check_response(challenge, response)
-        endpoint = (
-            None if reason is not None else describe_endpoint(self.policy, challenge.url, response)
-        )
+        endpoint = None if reason else describe_endpoint(self.policy, challenge.url, response)
         is_down = classify_status(response.status) is DeliveryOutcome.FAILED
         return approval.ChallengeResult(reason, endpoint, is_down=is_down)
 
@@ -266,11 +264,9 @@ class Challenger:
 
 def classify_egress_error(error: EgressRefused | CallFailed) -> NetworkCause:
     """Return the cause of an egress error."""
-    return (
-        NetworkCause.BLOCKED
-        if isinstance(error, EgressRefused)
-        else NetworkCause(error.cause.value)
-    )
+    if isinstance(error, EgressRefused):
+        return NetworkCause.BLOCKED
+    return NetworkCause(error.cause.value)
 
 
 def describe_egress_error(error: EgressRefused | CallFailed) -> str:

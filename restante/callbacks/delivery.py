@@ -23,12 +23,12 @@ from sqlalchemy.orm import Session
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks.scheduler import (
     CallbackLease,
-    DeliveryPermissions,
     is_current,
-    load_delivery_permissions,
+    list_callback_projects,
+    load_active_agents,
 )
 from restante.callbacks.secrets import CallbackSecrets
-from restante.callbacks.signing import WebhookKeys
+from restante.callbacks.signing import Message, WebhookKeys
 from restante.egress.client import EgressResponse
 from restante.ids import Prefix, decode_id
 from restante.inbox import indexes
@@ -94,13 +94,9 @@ class LeaseEnded(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(Message):
     """One callback request. If `event_id` is None, it is a notification of events up to `cursor`."""
 
-    message_id: str
-    body: bytes
-    signer: WebhookKeys
-    now: datetime
     agent: Principal
     cursor: int
     event_id: bytes | None = None
@@ -166,15 +162,14 @@ def prepare_batch(
     hook = lease.callback
     if not is_current(session, lease):
         raise LeaseEnded
-    permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
-    if permissions is None:
+    agent = load_active_agents(session, [hook.agent_id]).get(hook.agent_id)
+    if agent is None or not list_callback_projects(agent, hook):
         return EMPTY_BATCH
-    delivers = hook.mode is CallbackMode.DELIVER
-    bodies, remaining = (
-        _claim_events(session, lease, permissions, limit)
-        if delivers
-        else _build_notification(lease, permissions)
-    )
+    if hook.mode is CallbackMode.DELIVER:
+        bodies, remaining = _claim_events(session, lease, agent, limit)
+    else:
+        notice = {"type": "inbox_updated", "agent_id": agent.public_id, "cursor_hint": lease.head}
+        bodies, remaining = [orjson.dumps(notice)], 0
     if not bodies:
         return EMPTY_BATCH
     if not is_current(session, lease, locked=True):
@@ -182,7 +177,7 @@ def prepare_batch(
     now = database_now(session)
     kid, key = keys.get_signing_key(session, now)
     signer = WebhookKeys(kid, key, secrets.load_live(session, hook.id, now))
-    deliveries = [_build_delivery(lease, permissions.agent, body, signer, now) for body in bodies]
+    deliveries = [_build_delivery(lease, agent, body, signer, now) for body in bodies]
     # Acking an event with an ordering key makes the key's next event claimable.
     return DeliveryBatch(
         deliveries, is_last=not remaining and not any(item.has_ordering_key for item in deliveries)
@@ -190,33 +185,20 @@ def prepare_batch(
 
 
 def _claim_events(
-    session: Session, lease: CallbackLease, permissions: DeliveryPermissions, limit: int
+    session: Session, lease: CallbackLease, agent: Principal, limit: int
 ) -> tuple[list[bytes], int]:
     """Claim events within the callback's `max_in_flight`. Returns them and the number still claimable."""
-    hook = lease.callback
-    projects = permissions.projects(hook.mode, hook.projects)
-    available = min(limit, hook.max_in_flight - _count_in_flight(session, lease))
-    if not projects or available <= 0:
+    available = min(limit, lease.callback.max_in_flight - _count_in_flight(session, lease))
+    if available <= 0:
         return [], 0
     request = ClaimOptions(
-        projects=projects,
+        projects=list_callback_projects(agent, lease.callback),
         limit=available,
         lease_seconds=EVENT_LEASE_SECONDS,
         consumer=consumer_name(lease),
     )
-    claimed = claim(session, permissions.agent, request)
+    claimed = claim(session, agent, request)
     return claimed.events, claimed.claimable
-
-
-def _build_notification(
-    lease: CallbackLease, permissions: DeliveryPermissions
-) -> tuple[list[bytes], int]:
-    """Build the notification body, and return it in the same shape as `_claim_events`."""
-    if not permissions.projects(lease.callback.mode, lease.callback.projects):
-        return [], 0
-    agent_id = permissions.agent.public_id
-    body = {"type": "inbox_updated", "agent_id": agent_id, "cursor_hint": lease.head}
-    return [orjson.dumps(body)], 0
 
 
 def _build_delivery(
@@ -244,12 +226,6 @@ def _build_delivery(
 
 def _count_in_flight(session: Session, lease: CallbackLease) -> int:
     """Count the callback's claimed events, including those that its receiver settles later."""
-    return (
-        session.scalar(
-            indexes.select_events(LeaseEntry.__table__, func.count()).where(
-                LeaseEntry.recipient_id == lease.callback.agent_id,
-                claimed_by(consumer_name(lease)),
-            )
-        )
-        or 0
-    )
+    is_held = LeaseEntry.recipient_id == lease.callback.agent_id, claimed_by(consumer_name(lease))
+    query = indexes.select_events(LeaseEntry.__table__, func.count())
+    return session.scalar(query.where(*is_held)) or 0

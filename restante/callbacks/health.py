@@ -5,19 +5,22 @@ Test deliveries are ignored, and so are attempts from before the current URL was
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from itertools import dropwhile, takewhile
 
-from sqlalchemy import select, true, union_all
+from sqlalchemy import select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.callbacks.attempts import DeliveryAttempt, disclose_attempt, may_diagnose
 from restante.callbacks.callbacks import list_for_review
-from restante.callbacks.scheduler import load_delivery_permissions
+from restante.callbacks.scheduler import (
+    list_callback_projects,
+    load_active_agents,
+)
 from restante.ids import Prefix, decode_id
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import State
@@ -83,8 +86,9 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     if not hooks:
         return []
     now, agent_ids = database_now(session), {hook.agent_id for hook in hooks}
-    permissions = load_delivery_permissions(session, agent_ids)
-    paused = _load_paused(session, agent_ids)
+    agents = load_active_agents(session, agent_ids)
+    is_paused = Client.principal_id.in_(sorted(agent_ids)), Client.paused
+    paused = set(session.scalars(select(Client.principal_id).where(*is_paused)))
     attempts, found = load_recent_attempts(session, admin, hooks), []
     rejected = {
         hook.id: event_ids_of(latest_failures(attempts[hook.id]))
@@ -93,10 +97,10 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     }
     delays = _load_delays(session, set().union(*rejected.values()))
     for hook in hooks:
-        is_allowed, granted = may_diagnose(admin, hook), permissions.get(hook.agent_id)
-        projects = () if granted is None else granted.projects(hook.mode, hook.projects)
+        is_allowed, agent = may_diagnose(admin, hook), agents.get(hook.agent_id)
+        projects = list_callback_projects(agent, hook)
         obstacles = {
-            Condition.AGENT_INACTIVE: granted is None,
+            Condition.AGENT_INACTIVE: agent is None,
             Condition.MISSING_SCOPES: not projects,
             Condition.AGENT_PAUSED: hook.agent_id in paused,
         }
@@ -215,13 +219,6 @@ def _classify(
         return Condition.RESUMED
     has_delivered = hook.delivered_at is not None and hook.delivered_at >= (hook.approved_at or now)
     return Condition.HEALTHY if has_delivered else Condition.NEVER_DELIVERED
-
-
-def _load_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
-    query = select(Client.principal_id).where(
-        Client.principal_id.in_(sorted(agent_ids)), Client.paused == true()
-    )
-    return set(session.scalars(query))
 
 
 def _load_delays(session: Session, event_ids: set[bytes]) -> dict[bytes, datetime]:

@@ -7,7 +7,7 @@ policy as a delivery, but it touches no event and does not change the callback's
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 import orjson
@@ -22,10 +22,10 @@ from restante.callbacks.excerpts import store_excerpt
 from restante.callbacks.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.sending import send_signed
-from restante.callbacks.signing import WebhookKeys
+from restante.callbacks.signing import Message, WebhookKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
-from restante.ids import Prefix, PublicIdProperty, encode_id, new_id, parse_id
+from restante.ids import Prefix, encode_id, new_id, parse_id
 from restante.inbox.timers import end_retry_delays
 from restante.models.callbacks import Callback, CallbackStatus, Circuit
 from restante.permissions.roles import Permission
@@ -38,28 +38,11 @@ REFILL_INTERVAL = timedelta(seconds=30)
 
 
 @dataclass(frozen=True, slots=True)
-class PreparedTest:
+class PreparedTest(Message):
     """A test delivery that has been counted and audited, but not sent."""
 
     callback: Callback
     attempt_id: bytes
-    signer: WebhookKeys = field(repr=False)
-    now: datetime
-
-    message_id = PublicIdProperty(Prefix.ATTEMPT, "attempt_id")
-    """Return the `webhook-id`, which is also the attempt's public id."""
-
-    @property
-    def body(self) -> bytes:
-        """Return the request body. Unlike an event, it has no `event_id`."""
-        return orjson.dumps(
-            {
-                "type": "callback_test",
-                "callback_id": self.callback.public_id,
-                "agent_id": encode_id(Prefix.AGENT, self.callback.agent_id),
-                "timestamp": format_timestamp(self.now),
-            }
-        )
 
 
 def prepare_test(
@@ -83,11 +66,17 @@ def prepare_test(
     now = database_now(session)
     _count_use(session, hook, now)
     kid, key = keys.get_signing_key(session, now)
-    test = PreparedTest(
-        hook, new_id(), WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)), now
-    )
+    signer, attempt_id = WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)), new_id()
+    # Unlike an event, the body has no `event_id`.
+    body = {
+        "type": "callback_test",
+        "callback_id": hook.public_id,
+        "agent_id": encode_id(Prefix.AGENT, hook.agent_id),
+        "timestamp": format_timestamp(now),
+    }
     admin.record(session, Action.CALLBACK_TEST, hook.public_id)
-    return test
+    message_id = encode_id(Prefix.ATTEMPT, attempt_id)
+    return PreparedTest(message_id, orjson.dumps(body), signer, now, hook, attempt_id)
 
 
 def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:

@@ -21,7 +21,9 @@ from restante.audit.entries import Action, AuditContext
 from restante.callbacks import callbacks
 from restante.callbacks.callbacks import status_after
 from restante.callbacks.challenge import Challenge, count_challenge, new_challenge
-from restante.callbacks.scheduler import load_delivery_permissions
+from restante.callbacks.scheduler import (
+    load_active_agents,
+)
 from restante.callbacks.secrets import CallbackSecrets, check_secret, delete_secrets
 from restante.egress.errors import EgressRefused
 from restante.egress.policy import Policy, check_url
@@ -79,11 +81,8 @@ def register(
     """
     check_secret(secret)
     lock_principal(session, agent.id)
-    not_removed = (
-        Callback.agent_id == agent.id,
-        Callback.status != CallbackStatus.REMOVED,
-    )
-    if count_rows(session, select(Callback.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
+    own = select(Callback.callback_id).where(Callback.agent_id == agent.id)
+    if count_rows(session, own.where(Callback.status != CallbackStatus.REMOVED)) >= MAX_CALLBACKS:
         raise CallbackConflict(
             f"The agent already has the maximum of {MAX_CALLBACKS} callbacks. Delete one first."
         )
@@ -198,12 +197,8 @@ def _mark_removed(session: Session, hook: Callback) -> None:
 
 def describe_url_error(error: CallbackRefused) -> str:
     """Return the rule that rejected a URL, for the audit log. The client must not see it."""
-    cause = error.__cause__
-    return (
-        f"the URL is not allowed ({cause.reason})"
-        if isinstance(cause, EgressRefused)
-        else "the URL is not allowed"
-    )
+    detail = f" ({error.__cause__.reason})" if isinstance(error.__cause__, EgressRefused) else ""
+    return f"the URL is not allowed{detail}"
 
 
 def _start_challenge(session: Session, hook: Callback, secret: str) -> Challenge:
@@ -258,11 +253,11 @@ def suspend(session: Session, hook: Callback, reason: str, now: datetime) -> Non
 
 def _choose_notice_project(session: Session, hook: Callback) -> CachedProject | None:
     """Choose a project that the agent can read, preferring the callback's own projects."""
-    permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
-    if permissions is None:
+    agent = load_active_agents(session, [hook.agent_id]).get(hook.agent_id)
+    if agent is None:
         return None
     actions = (ScopeAction.CLAIM, ScopeAction.READ)
-    readable = {p.slug: p for action in actions for p in permissions.agent.allowed_projects(action)}
+    readable = {p.slug: p for action in actions for p in agent.allowed_projects(action)}
     slugs = sorted(readable, key=lambda slug: (slug not in (hook.projects or readable), slug))
     return readable[slugs[0]] if slugs else None
 

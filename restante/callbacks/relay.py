@@ -230,12 +230,8 @@ class Relay:
             if not isinstance(error, LeaseEnded):
                 raise  # The relay still holds the lease, and the caller must abandon it.
             return LeaseProgress(continues=False, seconds=0.0)
-        continues = self._run_with_retry(
-            lease,
-            lambda s: record_attempt(
-                s, lease, delivery, result, final_concurrency=final_concurrency
-            ),
-        )
+        record = partial(record_attempt, final_concurrency=final_concurrency)
+        continues = self._run_with_retry(lease, lambda s: record(s, lease, delivery, result))
         return LeaseProgress(continues=continues, seconds=result.seconds)
 
     def _end_lease(self, lease: scheduler.CallbackLease, concurrency: int, *, idle: bool) -> None:

@@ -25,10 +25,12 @@ from restante.models.callbacks import Callback, CallbackMode, CallbackStatus, Ci
 from restante.notifications.tailer import SweepResult, sweep_inboxes
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
-from restante.permissions.token_scopes import effective_scopes
+from restante.permissions.token_scopes import expand_grants
 from restante.storage.clock import database_now
 from restante.storage.loading import load_detached
 from restante.storage.tenant_status import not_suspended
+
+_DELIVERY_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
 
 MAX_LEASES = 64
 MAX_DEGRADED_LEASES = 16
@@ -104,63 +106,44 @@ class Capacity:
         return [lease for _, lease in sorted(ranked, key=lambda pair: pair[0])]
 
 
-@dataclass(frozen=True, slots=True)
-class DeliveryPermissions:
-    """What an active agent's callbacks may receive. It follows from the grants, not from a token."""
+def list_callback_projects(agent: Principal | None, hook: Callback) -> tuple[CachedProject, ...]:
+    """Return the callback's projects in which its agent has the scopes that its mode needs.
 
-    agent: Principal
-
-    def projects(
-        self, mode: CallbackMode, slugs: Collection[str] | None
-    ) -> tuple[CachedProject, ...]:
-        """Return the projects whose events a callback may receive or be notified of."""
-        actions = (
-            (ScopeAction.CLAIM,)
-            if mode is CallbackMode.DELIVER
-            else (ScopeAction.READ, ScopeAction.CLAIM)
-        )
-        reachable = {
-            project for action in actions for project in self.agent.allowed_projects(action)
-        }
-        return tuple(
-            project
-            for project in self.agent.allowed_projects(ScopeAction.CALLBACK)
-            if project in reachable and (slugs is None or project.slug in slugs)
-        )
+    An agent that is not active is passed as None, and has no projects.
+    """
+    if agent is None:
+        return ()
+    reachable = set(agent.allowed_projects(ScopeAction.CLAIM))
+    if hook.mode is CallbackMode.NOTIFY:
+        reachable.update(agent.allowed_projects(ScopeAction.READ))
+    return tuple(
+        project
+        for project in agent.allowed_projects(ScopeAction.CALLBACK)
+        if project in reachable and (hook.projects is None or project.slug in hook.projects)
+    )
 
 
-def load_delivery_permissions(
-    session: Session, agent_ids: Collection[bytes]
-) -> dict[bytes, DeliveryPermissions]:
-    """Return the delivery permissions by agent id, leaving out agents that are not active."""
+def load_active_agents(session: Session, agent_ids: Collection[bytes]) -> dict[bytes, Principal]:
+    """Return those of the agents that are active, with the granted scopes that callbacks use."""
     if not agent_ids:
         return {}
-    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
     values = {"ids": sorted(agent_ids)}
+    grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
     for row in session.execute(_GRANTS, values):
-        if (parsed := parse_scope(row.scope)) is not None:
-            grants[row.principal_id].add(parsed)
+        scope = parse_scope(row.scope)
+        if isinstance(scope, ProjectScope) and scope.action in _DELIVERY_ACTIONS:
+            grants[row.principal_id].add(scope)
     rows = session.execute(_ACTIVE_AGENTS, values).all()
     projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
     return {
-        row.principal_id: DeliveryPermissions(
-            Principal(
-                row.tenant_id,
-                PrincipalKind.AGENT,
-                row.principal_id,
-                row.name,
-                effective_scopes(
-                    [
-                        ProjectScope(slug, action)
-                        for slug in projects[row.tenant_id]
-                        for action in (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
-                    ],
-                    grants=grants[row.principal_id],
-                    slugs=projects[row.tenant_id].keys(),
-                ),
-                projects[row.tenant_id],
-                answered_by_people=bool(row.answered_by_people),
-            )
+        row.principal_id: Principal(
+            row.tenant_id,
+            PrincipalKind.AGENT,
+            row.principal_id,
+            row.name,
+            frozenset(expand_grants(grants[row.principal_id], projects[row.tenant_id])),
+            projects[row.tenant_id],
+            answered_by_people=bool(row.answered_by_people),
         )
         for row in rows
     }
@@ -219,19 +202,13 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     if not ids:
         return AcquiredLeases([], has_more=False)
     due = load_detached(session, _CALLBACKS_BY_ID, {"ids": ids})
-    permissions = load_delivery_permissions(session, {hook.agent_id for hook in due})
-    pairs = {
-        (hook.agent_id, project.id)
-        for hook in due
-        for project in _allowed_projects(permissions.get(hook.agent_id), hook)
-    }
-    backlogs = sweep_inboxes(session, pairs)
+    agents = load_active_agents(session, {hook.agent_id for hook in due})
+    allowed = {hook: list_callback_projects(agents.get(hook.agent_id), hook) for hook in due}
+    pairs = {hook: [(hook.agent_id, project.id) for project in allowed[hook]] for hook in due}
+    backlogs = sweep_inboxes(session, set().union(*pairs.values()))
     idle, unauthorized, candidates = [], [], []
     for hook in due:
-        projects = _allowed_projects(permissions.get(hook.agent_id), hook)
-        hook_backlogs = [
-            backlogs[hook.agent_id, p.id] for p in projects if (hook.agent_id, p.id) in backlogs
-        ]
+        hook_backlogs = [backlogs[pair] for pair in pairs[hook] if pair in backlogs]
         if not hook_backlogs:
             unauthorized.append(hook.id)
         elif _has_work(hook, hook_backlogs, now):
@@ -244,10 +221,7 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
     for circuit in Circuit:
         in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
-        values = {
-            "lease_generation": Callback.lease_generation + 1,
-            "circuit": circuit.value,
-        }
+        values = {"lease_generation": Callback.lease_generation + 1, "circuit": circuit}
         _set_due(session, in_state, now + LEASE_DURATION, **values)
     has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
     return AcquiredLeases(chosen, has_more)
@@ -267,18 +241,8 @@ def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) 
 def _build_lease(hook: Callback, head: int) -> CallbackLease:
     last_seconds = None if hook.last_duration_ms is None else hook.last_duration_ms / 1000
     degraded = circuit_breaker.is_degraded(hook.circuit, last_seconds)
-    return CallbackLease(
-        hook,
-        hook.lease_generation + 1,
-        head,
-        hook.concurrency,
-        circuit_breaker.CIRCUIT_TRANSITIONS[hook.circuit, circuit_breaker.CircuitEvent.LEASED],
-        degraded,
-    )
-
-
-def _allowed_projects(permissions: DeliveryPermissions | None, hook: Callback) -> tuple[Any, ...]:
-    return () if permissions is None else permissions.projects(hook.mode, hook.projects)
+    circuit = circuit_breaker.CIRCUIT_TRANSITIONS[hook.circuit, circuit_breaker.CircuitEvent.LEASED]
+    return CallbackLease(hook, hook.lease_generation + 1, head, hook.concurrency, circuit, degraded)
 
 
 def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) -> bool:
@@ -293,14 +257,8 @@ def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) ->
 
 def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:
     if ids:
-        session.execute(
-            update(Callback)
-            .where(
-                Callback.callback_id.in_(ids),
-                Callback.status == CallbackStatus.ACTIVE,
-            )
-            .values(due_at=due_at, **values)
-        )
+        is_active = Callback.callback_id.in_(ids), Callback.status == CallbackStatus.ACTIVE
+        session.execute(update(Callback).where(*is_active).values(due_at=due_at, **values))
 
 
 # These run every second while a callback is active, so they are built only once.

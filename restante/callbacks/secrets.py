@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
 
-from sqlalchemy import delete, or_, select, update
+from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -104,20 +104,14 @@ class CallbackSecrets:
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
+        until = CallbackSecret.signs_until
         rows = session.execute(
             select(CallbackSecret.secret_id, CallbackSecret.secret_encrypted)
-            .where(
-                CallbackSecret.callback_id == callback_id,
-                or_(CallbackSecret.signs_until.is_(None), CallbackSecret.signs_until > now),
-            )
-            .order_by(CallbackSecret.signs_until.is_not(None), CallbackSecret.secret_id.desc())
+            .where(CallbackSecret.callback_id == callback_id, until.is_(None) | (until > now))
+            .order_by(until.is_not(None), CallbackSecret.secret_id.desc())
         )
-        return [
-            self._encryptor.decrypt(
-                row.secret_encrypted, encryption_context(row.secret_id)
-            ).decode()
-            for row in rows
-        ]
+        decrypt = self._encryptor.decrypt
+        return [decrypt(encrypted, encryption_context(id_)).decode() for id_, encrypted in rows]
 
 
 def delete_secrets(session: Session, callback_id: bytes) -> None:

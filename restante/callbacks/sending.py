@@ -5,12 +5,10 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from datetime import datetime
-from typing import Protocol
 
 from restante.callbacks import delivery
 from restante.callbacks.challenger import classify_egress_error, describe_egress_error
-from restante.callbacks.signing import WebhookKeys, build_signed_headers
+from restante.callbacks.signing import Message, build_signed_headers
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url
@@ -19,19 +17,6 @@ from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
 log = logging.getLogger("restante.callbacks")
 
 DELIVERY_TIMEOUT_SECONDS = 10.0
-
-
-class Message(Protocol):
-    """A request's content and keys: an event, a notification or a test."""
-
-    @property
-    def message_id(self) -> str: ...
-    @property
-    def body(self) -> bytes: ...
-    @property
-    def signer(self) -> WebhookKeys: ...
-    @property
-    def now(self) -> datetime: ...
 
 
 def send_signed(
@@ -80,9 +65,8 @@ def send_signed(
             },
         )
         cause = classify_egress_error(error)
-        outcome = (
-            DeliveryOutcome.BLOCKED if cause is NetworkCause.BLOCKED else DeliveryOutcome.FAILED
-        )
+        is_blocked = cause is NetworkCause.BLOCKED
+        outcome = DeliveryOutcome.BLOCKED if is_blocked else DeliveryOutcome.FAILED
         return delivery.DeliveryResult(
             outcome, None, clock() - started, cause=cause, request_headers=headers
         )

@@ -9,7 +9,7 @@ import hmac
 import secrets
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from hashlib import sha256
 from typing import Any
@@ -35,6 +35,16 @@ class WebhookKeys:
     kid: str
     key: OKPKey
     secrets: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """The content of a request to a callback's URL, and the keys and the time that sign it."""
+
+    message_id: str
+    body: bytes
+    signer: WebhookKeys = field(repr=False)
+    now: datetime
 
 
 def build_signed_headers(

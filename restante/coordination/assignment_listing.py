@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import ColumnElement, Select, bindparam, select
-from sqlalchemy.orm import Session, defer, joinedload
+from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
+from restante.coordination.assignments import select_assignments
 from restante.coordination.routing import list_decisions
 from restante.ids import Prefix, encode_id
 from restante.inbox import rows
@@ -30,9 +31,6 @@ STATE_ORDER = (
     AssignmentState.EXPIRED,
 )
 """The list order: assignments that need a member, then running ones, then ended ones."""
-
-
-_CONTENT = (Assignment.envelope, Assignment.payload, Assignment.result, Assignment.candidates)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +72,7 @@ def list_assignments(
         before = bytes.fromhex(position[1])
     rows: list[Assignment] = []
     for current_state in states:
-        query = _select_assignments().where(
+        query = select_assignments().where(
             Assignment.tenant_id == admin.tenant_id, Assignment.state == current_state
         )
         if agent_id is not None:
@@ -115,33 +113,19 @@ def read_assignment(
 ) -> AssignmentDetail:
     """Return one of the tenant's assignments, or raise NotFound."""
     admin.require(Permission.EVENTS_READ)
-    query = _select_assignments().where(Assignment.tenant_id == admin.tenant_id)
+    query = select_assignments().where(Assignment.tenant_id == admin.tenant_id)
     row = get_or_raise(session, query.where(Assignment.assignment_id == assignment_id))
-    event_rows = session.execute(
-        select(
-            AssignmentEvent.event_id,
-            AssignmentEvent.agent_id,
-        )
-        .where(AssignmentEvent.assignment_id == row.id)
-        .order_by(AssignmentEvent.event_id)
-    ).all()
+    linked = select(AssignmentEvent).where(AssignmentEvent.assignment_id == row.id)
+    links = session.scalars(linked.order_by(AssignmentEvent.event_id)).all()
     now = database_now(session)
-    events = rows.load_events(session, [r.event_id for r in event_rows], without=CONTENT_COLUMNS)
+    events = rows.load_events(session, [link.event_id for link in links], without=CONTENT_COLUMNS)
     statuses = {id_: STATUS_BY_STATE[effective_state(e.row, now)] for id_, e in events.items()}
-    return AssignmentDetail(
-        row,
-        list_decisions(session, row.id),
-        [
-            AssignmentEventStatus(
-                encode_id(Prefix.EVENT, event_row.event_id),
-                encode_id(Prefix.AGENT, event_row.agent_id),
-                statuses.get(event_row.event_id),
-            )
-            for event_row in event_rows
-        ],
-    )
-
-
-def _select_assignments() -> Select[Assignment]:
-    without_content = (defer(column, raiseload=True) for column in _CONTENT)
-    return select(Assignment).options(joinedload(Assignment.project), *without_content)
+    sent = [
+        AssignmentEventStatus(
+            encode_id(Prefix.EVENT, link.event_id),
+            encode_id(Prefix.AGENT, link.agent_id),
+            statuses.get(link.event_id),
+        )
+        for link in links
+    ]
+    return AssignmentDetail(row, list_decisions(session, row.id), sent)

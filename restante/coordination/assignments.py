@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import insert, or_, select, update
-from sqlalchemy.orm import Session
+from sqlalchemy import Select, Update, insert, or_, select, update
+from sqlalchemy.orm import Session, defer, joinedload
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
@@ -106,7 +106,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         locking=work.policy is not RoutingPolicy.IN_ORDER,
     )
     sticky = None if work.sticky_key is None else hash_key(work.sticky_key)
-    previous_agent = None if sticky is None else find_sticky_agent(session, project.id, sticky)
+    previous_agent = find_sticky_agent(session, project.id, sticky)
     chosen, reason = choose_candidate(work.policy, candidates, previous_agent=previous_agent)
     assignment_id, event_id = new_id(), None
     now = database_now(session)
@@ -156,9 +156,8 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
 def _get_in_tenant(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
     """Return one of a tenant's assignments without checking access, or raise NotFound."""
     query = select(Assignment).where(Assignment.tenant_id == tenant_id)
-    if not (
-        found := load_detached(session, query.where(Assignment.assignment_id == assignment_id))
-    ):
+    found = load_detached(session, query.where(Assignment.assignment_id == assignment_id))
+    if not found:
         raise NotFound
     return found[0]
 
@@ -186,28 +185,22 @@ def watch_assignment(
     now = database_now(session)
     if recheck := waiting.run_timer_if_due(session, event, now):
         return recheck
-    if not row.awaited:
-        # This waits for a transaction that is ending the assignment, and then matches no row.
-        marked = change_rows(
-            session,
-            update(Assignment)
-            .where(Assignment.assignment_id == assignment_id, Assignment.state == row.state)
-            .values(awaited=True),
-        )
-        if not marked:
-            return waiting.NoOutcome(0)
+    # This waits for a transaction that is ending the assignment, and then matches no row.
+    if not row.awaited and not change_rows(session, _update_unchanged(row).values(awaited=True)):
+        return waiting.NoOutcome(0)
     return waiting.recheck_at_timer(event, now)
+
+
+def _update_unchanged(row: Assignment) -> Update:
+    return update(Assignment).filter_by(assignment_id=row.id, state=row.state)
 
 
 def may_read(caller: Principal, row: Assignment) -> bool:
     """Return whether the caller created or holds the assignment, or has `tenant:events:read`."""
     if caller.has(TenantScope.EVENTS_READ):
         return True
-    covered = {
-        p.id
-        for action in (ScopeAction.READ, ScopeAction.PUBLISH)
-        for p in caller.allowed_projects(action)
-    }
+    actions = (ScopeAction.READ, ScopeAction.PUBLISH)
+    covered = {project.id for action in actions for project in caller.allowed_projects(action)}
     return row.project_id in covered and caller.public_id in (row.created_by, row.agent_public_id)
 
 
@@ -267,45 +260,28 @@ def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str
         values |= build_end_values(session, AssignmentState.CANCELLED)
         notify_outcome(session, row.assignment_id)  # `row.awaited` was read without a lock.
         send_end_report(session, row, AssignmentState.CANCELLED, reason=reason)
-    changed = change_rows(
-        session,
-        update(Assignment)
-        .where(
-            Assignment.assignment_id == row.assignment_id,
-            or_(
-                Assignment.event_id == row.event_id,
-                Assignment.event_id.is_(None),
-            ),
-            Assignment.state == row.state,
-        )
-        .values(values),
-    )
-    if not changed:
+    has_same_event = or_(Assignment.event_id == row.event_id, Assignment.event_id.is_(None))
+    if not change_rows(session, _update_unchanged(row).where(has_same_event).values(values)):
         raise RetryTransaction  # The assignment changed concurrently.
     return has_ended
 
 
-def list_open_assignments(session: Session, agent: Principal) -> list[Any]:
+def select_assignments() -> Select[Assignment]:
+    """Select assignments for a list: with their project, and without their large columns."""
+    content = (Assignment.envelope, Assignment.payload, Assignment.result, Assignment.candidates)
+    without_content = (defer(column, raiseload=True) for column in content)
+    return select(Assignment).options(joinedload(Assignment.project), *without_content)
+
+
+def list_open_assignments(session: Session, agent: Principal) -> list[Assignment]:
     """Return up to 1,000 assignments that the agent currently holds, oldest first."""
     projects = [project.id for project in agent.allowed_projects(ScopeAction.READ)]
-    return list(
-        session.execute(
-            select(
-                Assignment.assignment_id,
-                Assignment.project_id,
-                Assignment.event_id,
-                Assignment.created_at,
-                Assignment.deadline_at,
-            )
-            .where(
-                Assignment.agent_id == agent.id,
-                Assignment.state == AssignmentState.ASSIGNED,
-                Assignment.project_id.in_(projects),
-            )
-            .order_by(Assignment.assignment_id)
-            .limit(1_000)
-        )
+    query = select_assignments().where(
+        Assignment.agent_id == agent.id,
+        Assignment.state == AssignmentState.ASSIGNED,
+        Assignment.project_id.in_(projects),
     )
+    return list(session.scalars(query.order_by(Assignment.assignment_id).limit(1_000)))
 
 
 def build_end_values(session: Session, state: AssignmentState) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import bindparam, insert, select, update
+from sqlalchemy import bindparam, insert, null, select, update
 from sqlalchemy.orm import Session
 
 from restante import errors
@@ -143,23 +143,15 @@ def lock_entries(
     session: Session, agent_id: bytes, entry_ids: Collection[EntryId], *, values: bool
 ) -> dict[EntryId, Any]:
     """Lock and return the existing rows, including tombstones. `values` also loads the values."""
-    columns: list[Any] = [
-        MemoryEntry.project_id,
-        MemoryEntry.key_hash,
-        MemoryEntry.revision,
-        MemoryEntry.deleted_at,
-    ]
-    if values:
-        columns.append(MemoryEntry.value)
+    columns = MemoryEntry.project_id, MemoryEntry.key_hash, MemoryEntry.revision
+    query = select(*columns, MemoryEntry.deleted_at, MemoryEntry.value if values else null())
     # A locking read sees the latest commit, even in a caller's REPEATABLE READ transaction.
     found = session.execute(
-        select(*columns)
-        .where(
+        query.where(
             MemoryEntry.agent_id == agent_id,
             MemoryEntry.project_id.in_(sorted({project for project, _ in entry_ids})),
             MemoryEntry.key_hash.in_(sorted({key for _, key in entry_ids})),
-        )
-        .with_for_update()
+        ).with_for_update()
     )
     return {(row.project_id, row.key_hash): row for row in found}
 
@@ -338,12 +330,8 @@ def write_many(
             raise errors.NotFound from None  # The agent is named in the URL, so this is a 404.
         lock_inboxes(session, [agent_id])
     revision = lock_memory(session, writer.tenant_id, agent_id)
-    rows = lock_entries(
-        session,
-        agent_id,
-        {write.entry_id for write in writes},
-        values=any(isinstance(write.change, Merge) for write in writes),
-    )
+    merges = any(isinstance(write.change, Merge) for write in writes)
+    rows = lock_entries(session, agent_id, {write.entry_id for write in writes}, values=merges)
     now = database_now(session)
     growing_projects = {
         write.project.id for write in writes if not _is_live(rows.get(write.entry_id))
@@ -365,12 +353,8 @@ def write_many(
         return outcomes
     entries = [(write.entry_id, entry) for write, entry in written]
     if must_notify:
-        publish(
-            session,
-            _as_publisher(writer, written),
-            [_build_notification(agent_id, write, entry) for write, entry in written],
-            server_type=EVENT_TYPE,
-        )
+        notifications = [_build_notification(agent_id, write, entry) for write, entry in written]
+        publish(session, _as_publisher(writer, written), notifications, server_type=EVENT_TYPE)
     save_entries(session, agent_id, entries, rows, writer=writer.public_id)
     return outcomes
 

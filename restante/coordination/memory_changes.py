@@ -19,7 +19,6 @@ from sqlalchemy.orm import Session
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.coordination.memory import StoredEntry
 from restante.errors import CursorGone
-from restante.ids import Prefix, encode_id
 from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.principal import CachedProject, Principal
 from restante.storage.loading import change_rows
@@ -107,11 +106,10 @@ def read_memory_page(
             chosen.append(row.revision)
         scanned_to = row.revision
     has_more = bool(rows) and scanned_to < rows[-1].revision
+    found = session.execute(_ENTRIES, {"agent": agent_id, "revisions": chosen}) if chosen else ()
     entries = [
         StoredEntry(slugs[row.project_id], row.entry_key, row.value, row.revision, row.updated_at)
-        for row in (
-            session.execute(_ENTRIES, {"agent": agent_id, "revisions": chosen}) if chosen else ()
-        )
+        for row in found
     ]
     return MemoryChanges(
         entries, scanned_to if has_more else max(scanned_to, revisions.revision), has_more
@@ -120,22 +118,20 @@ def read_memory_page(
 
 def check_revision(agent: Principal, revisions: RevisionRange, after_revision: int | None) -> None:
     """Raise CursorGone if the revision was never issued or later tombstones were pruned."""
-    reason = None
-    if after_revision is not None and after_revision > revisions.revision:
-        reason = "epoch"
-        cause = f"The memory is only at revision {revisions.revision}."
-    elif after_revision is not None and after_revision < revisions.oldest:
-        reason = "retention"
-        cause = f"The oldest available revision is {revisions.oldest}."
-    if reason is not None:
-        raise CursorGone(
-            f"Revision {after_revision} is not available. {cause} Fetch state_url and continue "
-            "from its memory_revision.",
-            reason=reason,
-            oldest_revision=revisions.oldest,
-            memory_revision=revisions.revision,
-            state_url=f"/api/v1/agents/{encode_id(Prefix.AGENT, agent.id)}/state",
-        )
+    if after_revision is None or revisions.oldest <= after_revision <= revisions.revision:
+        return
+    if after_revision > revisions.revision:
+        reason, cause = "epoch", f"The memory is only at revision {revisions.revision}."
+    else:
+        reason, cause = "retention", f"The oldest available revision is {revisions.oldest}."
+    raise CursorGone(
+        f"Revision {after_revision} is not available. {cause} Fetch state_url and continue "
+        "from its memory_revision.",
+        reason=reason,
+        oldest_revision=revisions.oldest,
+        memory_revision=revisions.revision,
+        state_url=f"/api/v1/agents/{agent.public_id}/state",
+    )
 
 
 _REVISION_RANGE = select(AgentMemory.memory_revision, AgentMemory.oldest_revision).where(
@@ -153,13 +149,7 @@ _SCAN = (
     .limit(bindparam("limit"))
 )
 _ENTRIES: Any = (
-    select(
-        MemoryEntry.project_id,
-        MemoryEntry.entry_key,
-        MemoryEntry.value,
-        MemoryEntry.revision,
-        MemoryEntry.updated_at,
-    )
+    select(MemoryEntry.__table__)
     .where(
         MemoryEntry.agent_id == bindparam("agent"),
         MemoryEntry.revision.in_(bindparam("revisions", expanding=True)),
@@ -185,7 +175,7 @@ def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
 def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
     """Raise the oldest revision past a batch of old tombstones. Return their highest, if any."""
     cutoff = retention_cutoff(session)
-    revisions = _lock(session, agent_id)
+    oldest = _lock_oldest_revision(session, agent_id)
     tombstones = (
         select(MemoryEntry.revision)
         .where(MemoryEntry.agent_id == agent_id, MemoryEntry.deleted_at < cutoff)
@@ -195,31 +185,20 @@ def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
     highest = max(session.scalars(tombstones), default=None)
     if highest is None:
         return None
-    session.execute(
-        update(AgentMemory)
-        .where(AgentMemory.agent_id == agent_id)
-        .values(oldest_revision=max(highest, revisions.oldest_revision))
-    )
+    statement = update(AgentMemory).where(AgentMemory.agent_id == agent_id)
+    session.execute(statement.values(oldest_revision=max(highest, oldest)))
     return int(highest)
 
 
 def delete_tombstones(session: Session, agent_id: bytes) -> int:
     """Delete old tombstones up to the oldest valid revision, and return the count."""
     cutoff = retention_cutoff(session)
-    revisions = _lock(session, agent_id)
-    return change_rows(
-        session,
-        delete(MemoryEntry).where(
-            MemoryEntry.agent_id == agent_id,
-            MemoryEntry.deleted_at < cutoff,
-            MemoryEntry.revision <= revisions.oldest_revision,
-        ),
-    )
+    oldest = _lock_oldest_revision(session, agent_id)
+    is_old = MemoryEntry.deleted_at < cutoff, MemoryEntry.revision <= oldest
+    statement = delete(MemoryEntry).where(MemoryEntry.agent_id == agent_id, *is_old)
+    return change_rows(session, statement)
 
 
-def _lock(session: Session, agent_id: bytes) -> Any:
-    return session.execute(
-        select(AgentMemory.oldest_revision)
-        .where(AgentMemory.agent_id == agent_id)
-        .with_for_update()
-    ).one()
+def _lock_oldest_revision(session: Session, agent_id: bytes) -> int:
+    query = select(AgentMemory.oldest_revision).where(AgentMemory.agent_id == agent_id)
+    return session.scalars(query.with_for_update()).one()

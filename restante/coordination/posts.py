@@ -10,8 +10,8 @@ import orjson
 from sqlalchemy import insert, select, update
 from sqlalchemy.orm import Session
 
-from restante.coordination.rooms import get_room, member_ids
-from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
+from restante.coordination.rooms import get_room, lock_room, member_ids
+from restante.errors import PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
@@ -122,15 +122,8 @@ def list_posts(
     following = later.with_only_columns(number).where(number > last).limit(1)
     has_more = session.execute(following).first() is not None
     if reader.kind is PrincipalKind.AGENT and after:
-        session.execute(
-            update(RoomMember)
-            .where(
-                RoomMember.room_id == target_room.id,
-                RoomMember.agent_id == reader.id,
-                RoomMember.read_number < after,
-            )
-            .values(read_number=after)
-        )
+        own = update(RoomMember).filter_by(room_id=target_room.id, agent_id=reader.id)
+        session.execute(own.where(RoomMember.read_number < after).values(read_number=after))
     return posts, has_more
 
 
@@ -150,12 +143,8 @@ def _publish_post(session: Session, author: Principal, message: Publication) -> 
 def _insert_post(
     session: Session, target_room: Room, post_id: bytes, author: Principal, content: bytes
 ) -> int:
-    last = session.scalar(
-        select(Room.last_number).where(Room.room_id == target_room.id).with_for_update()
-    )
-    if last is None:
-        raise NotFound  # The room was empty and has just been pruned.
-    number = int(last) + 1
+    # This raises NotFound if the room was empty and has just been pruned.
+    number = lock_room(session, target_room.id) + 1
     session.execute(update(Room).where(Room.room_id == target_room.id).values(last_number=number))
     session.execute(
         insert(RoomPost).values(

@@ -131,18 +131,14 @@ def run_timer(session: Session, assignment_id: bytes) -> bool:
 def _handle_quarantined(session: Session, row: Assignment, failure: failures.Failure) -> None:
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
-    if is_loop_rejection(failure.code, failure.message):  # Every other candidate would fail too.
-        routing.record_decision(session, row.assignment_id, (), None, LOOP_REASON)
-        end_assignment(session, row, AssignmentState.UNROUTABLE, reason=LOOP_REASON)
-        return
-    if failed >= row.max_candidates:
-        reason = f"{failed} candidate{'s' if failed != 1 else ''} failed (max_candidates reached)"
+    is_loop = is_loop_rejection(failure.code, failure.message)  # Other candidates would fail too.
+    if is_loop or failed >= row.max_candidates:
+        count = f"{failed} candidate{'s' if failed != 1 else ''}"
+        reason = LOOP_REASON if is_loop else f"{count} failed (max_candidates reached)"
         routing.record_decision(session, row.assignment_id, (), None, reason)
         end_assignment(session, row, AssignmentState.UNROUTABLE, reason=reason)
-        return
-    event_id = _reroute(session, row, "quarantined")
-    if event_id is not None:
-        failures.mark_superseded(session, row.event_id, event_id)  # type: ignore[arg-type]  # it had an event
+    elif event_id := _reroute(session, row, "quarantined"):
+        failures.mark_superseded(session, not_null(row.event_id), event_id)
 
 
 def _reroute(session: Session, row: Assignment, cause: str) -> bytes | None:
@@ -175,10 +171,7 @@ def _choose_next_candidate(
         named=None if row.candidates is None else list(map(bytes.fromhex, row.candidates)),
         tried=set(tried),
     )
-    sticky = row.sticky_hash
-    previous_agent = (
-        None if sticky is None else routing.find_sticky_agent(session, row.project_id, sticky)
-    )
+    previous_agent = routing.find_sticky_agent(session, row.project_id, row.sticky_hash)
     chosen, reason = routing.choose_candidate(row.policy, candidates, previous_agent=previous_agent)
     return candidates, chosen, reason
 

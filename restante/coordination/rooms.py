@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from sqlalchemy import Select, bindparam, delete, func, insert, select, update
+from sqlalchemy import Select, delete, func, insert, select, update
 from sqlalchemy.orm import Session, joinedload
 
 from restante.accounts import caps
@@ -21,7 +21,7 @@ from restante.models.coordination import Room, RoomMember, RoomPost
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import database_now
-from restante.storage.loading import change_rows, fetch_one, get_or_raise, insert_many
+from restante.storage.loading import change_rows, get_or_raise, insert_many
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.prune import retention_cutoff
 from restante.storage.tenant_status import not_suspended
@@ -90,10 +90,8 @@ def list_rooms(
     projects = _accessible_projects(caller, ScopeAction.READ)
     query = select_rooms(caller.tenant_id).where(Room.project_id.in_(sorted(projects)))
     if not _has_tenant_scope(caller, ScopeAction.READ):
-        query = query.join(
-            RoomMember,
-            RoomMember.room_id == Room.room_id,
-        ).where(RoomMember.agent_id == caller.id)
+        query = query.join(RoomMember, RoomMember.room_id == Room.room_id)
+        query = query.where(RoomMember.agent_id == caller.id)
     page = fetch_page(session, query, list_key, by=Room.room_id, limit=limit, token=token)
     return page.map(lambda row: row[0])
 
@@ -106,7 +104,8 @@ def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:
 
 def member_ids(session: Session, room_id: bytes) -> list[bytes]:
     """Return the ids of the room's members, sorted."""
-    return list(session.scalars(_MEMBER_IDS, {"room": room_id}))
+    query = select(RoomMember.agent_id).where(RoomMember.room_id == room_id)
+    return list(session.scalars(query.order_by(RoomMember.agent_id)))
 
 
 def add_member(session: Session, caller: Principal, room_id: bytes | None, agent_id: bytes) -> Room:
@@ -120,7 +119,7 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
     found = get_room(session, caller, room_id, ScopeAction.PUBLISH)
     _check_members(session, caller, found.project.slug, [agent_id])
     # Lock the room row, so that concurrent requests cannot exceed the member limit.
-    _lock_room(session, found.id)
+    lock_room(session, found.id)
     if is_member(session, found.id, agent_id):
         return found
     count_query = select(func.count()).where(RoomMember.room_id == found.id)
@@ -140,12 +139,9 @@ def remove_member(
 ) -> Room:
     """Remove an agent from a room, if it is a member. It receives no further posts."""
     found = get_room(session, caller, room_id, ScopeAction.PUBLISH)
-    _lock_room(session, found.id)
-    removed = change_rows(
-        session,
-        delete(RoomMember).where(RoomMember.room_id == found.id, RoomMember.agent_id == agent_id),
-    )
-    if removed and not member_ids(session, found.id):
+    lock_room(session, found.id)
+    statement = delete(RoomMember).filter_by(room_id=found.id, agent_id=agent_id)
+    if change_rows(session, statement) and not member_ids(session, found.id):
         empty = update(Room).values(empty_since=database_now(session))
         session.execute(empty.where(Room.room_id == found.id))
     return found
@@ -157,34 +153,19 @@ def prune_rooms(session: Session) -> int:
     Returns:
         The number of deleted rooms.
     """
-    cutoff = retention_cutoff(session)
-    posts = select(RoomPost.number).where(RoomPost.room_id == Room.room_id)
-    abandoned = (
-        Room.empty_since < cutoff,
-        not_suspended(Room),
-        ~posts.exists(),
-    )
-    ids = session.scalars(
-        select(Room.room_id)
-        .where(*abandoned)
-        .order_by(Room.empty_since)
-        .limit(100)
-        .with_for_update(skip_locked=True)
-    ).all()
-    if not ids:
+    has_posts = select(RoomPost.number).where(RoomPost.room_id == Room.room_id).exists()
+    abandoned = Room.empty_since < retention_cutoff(session), not_suspended(Room), ~has_posts
+    oldest = select(Room.room_id).where(*abandoned).order_by(Room.empty_since).limit(100)
+    if not (ids := session.scalars(oldest.with_for_update(skip_locked=True)).all()):
         return 0
     # Check again, because a post may have been committed just before the rooms were locked.
-    return change_rows(
-        session,
-        delete(Room).where(Room.room_id.in_(ids), *abandoned),
-    )
+    return change_rows(session, delete(Room).where(Room.room_id.in_(ids), *abandoned))
 
 
-def _lock_room(session: Session, room_id: bytes) -> None:
-    fetch_one(
-        session,
-        select(Room.room_id).where(Room.room_id == room_id).with_for_update(),
-    )
+def lock_room(session: Session, room_id: bytes) -> int:
+    """Lock a room and return the number of its last post, or raise NotFound."""
+    query = select(Room.last_number).where(Room.room_id == room_id)
+    return get_or_raise(session, query.with_for_update())
 
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
@@ -210,11 +191,6 @@ def _empty_publication(project: str, recipients: Sequence[bytes]) -> Publication
     return Publication(recipients=tuple(recipients), project=project, type="", payload=b"")
 
 
-_MEMBER_IDS = (
-    select(RoomMember.agent_id)
-    .where(RoomMember.room_id == bindparam("room"))
-    .order_by(RoomMember.agent_id)
-)
 _TENANT_SCOPES = {
     ScopeAction.READ: TenantScope.EVENTS_READ,
     ScopeAction.PUBLISH: TenantScope.EVENTS_PUBLISH,

@@ -254,11 +254,8 @@ def record_decision(
 
 def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
     """Return an assignment's routing decisions as the API represents them, oldest first."""
-    rows = session.execute(
-        select(AssignmentRouting.__table__)
-        .where(AssignmentRouting.assignment_id == assignment_id)
-        .order_by(AssignmentRouting.number)
-    )
+    query = select(AssignmentRouting).where(AssignmentRouting.assignment_id == assignment_id)
+    rows = session.scalars(query.order_by(AssignmentRouting.number))
     return [
         {
             "at": format_timestamp(row.at),
@@ -270,28 +267,18 @@ def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any
     ]
 
 
-def find_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
+def find_sticky_agent(session: Session, project_id: bytes, key_hash: bytes | None) -> bytes | None:
     """Return the agent that last had work with this sticky key, if any."""
-    query = select(AssignmentSticky.agent_id).where(
-        AssignmentSticky.project_id == project_id, AssignmentSticky.sticky_hash == sticky_hash
-    )
-    return session.scalar(query)
+    query = select(AssignmentSticky.agent_id).filter_by(project_id=project_id, sticky_hash=key_hash)
+    return None if key_hash is None else session.scalar(query)
 
 
 def set_sticky_agent(
     session: Session, project_id: bytes, sticky_hash: bytes, agent_id: bytes
 ) -> None:
     """Record the agent that now has the work with this sticky key."""
-    session.execute(
-        delete(AssignmentSticky).where(
-            AssignmentSticky.project_id == project_id, AssignmentSticky.sticky_hash == sticky_hash
-        )
-    )
-    row = {
-        "project_id": project_id,
-        "sticky_hash": sticky_hash,
-        "agent_id": agent_id,
-        "last_used_at": database_now(session),
-    }
+    key = {"project_id": project_id, "sticky_hash": sticky_hash}
+    session.execute(delete(AssignmentSticky).filter_by(**key))
+    row = {**key, "agent_id": agent_id, "last_used_at": database_now(session)}
     with retry_on_duplicate():  # A concurrent assignment may use the same key.
         session.execute(insert(AssignmentSticky), row)

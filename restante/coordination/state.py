@@ -17,6 +17,7 @@ from restante.coordination.memory import StoredEntry
 from restante.coordination.memory_changes import get_revision_range, read_memory_page
 from restante.ids import Prefix, encode_id
 from restante.inbox.summary import refresh_summary
+from restante.models.types import not_null
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage import pagination
@@ -53,16 +54,12 @@ def read_state(
         position = [summary.head, summary.epoch.hex(), revision, claimable, 0]
         assignments = _serialize_open_assignments(session, agent)
     cursor, epoch, revision, claimable, after = position
+    revisions = get_revision_range(session, agent.id)
     changes = read_memory_page(
-        session,
-        agent.id,
-        projects,
-        get_revision_range(session, agent.id),
-        after=after,
-        limit=limit,
-        live=True,
+        session, agent.id, projects, revisions, after=after, limit=limit, live=True
     )
     next_position = [cursor, epoch, revision, claimable, changes.revision]
+    next_token = pagination.encode(session, list_key, next_position) if changes.has_more else None
     return AgentStatePage(
         cursor=cursor,
         epoch=epoch,
@@ -70,19 +67,16 @@ def read_state(
         claimable=claimable,
         assignments=assignments,
         memory=changes.entries,
-        next_page_token=pagination.encode(session, list_key, next_position)
-        if changes.has_more
-        else None,
+        next_page_token=next_token,
     )
 
 
 def _serialize_open_assignments(session: Session, agent: Principal) -> list[dict[str, Any]]:
-    slugs = {project.id: project.slug for project in agent.allowed_projects(ScopeAction.READ)}
     return [
         {
-            "assignment_id": encode_id(Prefix.ASSIGNMENT, row.assignment_id),
-            "project": slugs[row.project_id],
-            "event_id": encode_id(Prefix.EVENT, row.event_id),
+            "assignment_id": row.public_id,
+            "project": row.project.slug,
+            "event_id": encode_id(Prefix.EVENT, not_null(row.event_id)),
             "created_at": format_timestamp(row.created_at),
             "deadline_at": format_timestamp(row.deadline_at),
         }

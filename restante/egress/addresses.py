@@ -177,28 +177,19 @@ def find_special_range(address: Address) -> SpecialRange | None:
     addresses are checked. 6to4, Teredo and the deprecated forms are never public, whatever they
     embed.
     """
-    if isinstance(address, IPv6Address) and not (address in MAPPED or address in NAT64):
-        match = _find_range(SPECIAL_V6, address)
-        if match is not None:
-            return match
-    ipv4_addresses = extract_embedded_ipv4(address)
     if isinstance(address, IPv4Address):
-        ipv4_addresses = (address,)
-    return next(
-        (match for inner in ipv4_addresses if (match := _find_range(SPECIAL_V4, inner))), None
-    )
+        return _find_range(SPECIAL_V4, address)
+    own = None if address in MAPPED or address in NAT64 else _find_range(SPECIAL_V6, address)
+    return own or _find_range(SPECIAL_V4, *extract_embedded_ipv4(address))
 
 
 def find_metadata_range(address: Address) -> SpecialRange | None:
     """Return the cloud metadata range that contains the address or an IPv4 address embedded in it."""
-    candidates = (address, *extract_embedded_ipv4(address))
-    return next(
-        (match for candidate in candidates if (match := _find_range(METADATA, candidate))), None
-    )
+    return _find_range(METADATA, address, *extract_embedded_ipv4(address))
 
 
-def _find_range(table: tuple[SpecialRange, ...], address: Address) -> SpecialRange | None:
-    return next((row for row in table if address in row.network), None)
+def _find_range(table: tuple[SpecialRange, ...], *addresses: Address) -> SpecialRange | None:
+    return next((row for address in addresses for row in table if address in row.network), None)
 
 
 def get_network(address: str | None) -> str:
@@ -207,11 +198,9 @@ def get_network(address: str | None) -> str:
     IPv6 addresses are grouped by /64, because one host usually controls the whole prefix.
     """
     try:
-        parsed = ip_address(address or "")
+        parsed = unmap_ipv4(ip_address(address or ""))
     except ValueError:
         return str(address)
     if isinstance(parsed, IPv4Address):
         return str(parsed)
-    if parsed.ipv4_mapped is not None:
-        return str(parsed.ipv4_mapped)
     return str(IPv6Network((int(parsed) >> 64 << 64, 64)))

@@ -61,17 +61,11 @@ def create_member(
         raise ValidationFailed.at("/tenant", f"must be omitted for the {role} role")
     if find_member_by_email(session, email, tenant_id) is not None:
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already a member")
-    member_id = new_id()
+    member_id, now = new_id(), database_now(session)
+    session.add(
+        Member(member_id=member_id, tenant_id=tenant_id, email=email, role=role, created_at=now)
+    )
     with retry_on_duplicate():
-        session.add(
-            Member(
-                member_id=member_id,
-                tenant_id=tenant_id,
-                email=email,
-                role=role,
-                created_at=database_now(session),
-            )
-        )
         session.flush()
     invited = get_member(session, member_id)
     reason = f"{email}, {role}"
@@ -129,16 +123,9 @@ def lock_member(session: Session, member_id: bytes) -> Member:
 
 def mark_signed_in(session: Session, account: Member) -> bool:
     """Mark the member as active and signed in. Return False if they have been disabled."""
-    result = change_rows(
-        session,
-        update(Member)
-        .where(
-            Member.member_id == account.id,
-            Member.status != MemberStatus.DISABLED.value,
-        )
-        .values(status=MemberStatus.ACTIVE.value, signed_in_at=database_now(session)),
-    )
-    return bool(result)
+    is_enabled = Member.member_id == account.id, Member.status != MemberStatus.DISABLED
+    values = {"status": MemberStatus.ACTIVE, "signed_in_at": database_now(session)}
+    return bool(change_rows(session, update(Member).where(*is_enabled).values(values)))
 
 
 def deactivate_member(

@@ -43,17 +43,10 @@ def save_draft(session: Session, owner: SignedIn | Member, draft: Draft) -> str:
     """Save a draft for one session, or for any session of a member. Return its hex id."""
     draft_id = new_id()
     owner_id = owner.session_id if isinstance(owner, SignedIn) else owner.id
-    existing = session.execute(
-        select(FormDraft.draft_id)
-        .where(FormDraft.session_id == owner_id)
-        .order_by(FormDraft.draft_id.desc())
-    )
-    if excess := list(existing.scalars())[MAX_DRAFTS - 1 :]:
-        session.execute(
-            delete(FormDraft).where(
-                FormDraft.draft_id.in_(excess), FormDraft.session_id == owner_id
-            )
-        )
+    is_own = FormDraft.session_id == owner_id
+    newest_first = select(FormDraft.draft_id).where(is_own).order_by(FormDraft.draft_id.desc())
+    if excess := session.scalars(newest_first).all()[MAX_DRAFTS - 1 :]:
+        session.execute(delete(FormDraft).where(FormDraft.draft_id.in_(excess), is_own))
     session.add(
         FormDraft(
             draft_id=draft_id,

@@ -155,13 +155,8 @@ def consume_link(session: Session, secret: str) -> Member | LinkRejected:
     if isinstance(result, LinkRejected):
         return result
     accounts.lock_member(session, result.id)
-    consumed = change_rows(
-        session,
-        update(SignInLink)
-        .filter_by(link_hash=hash_secret(secret), used_at=None)
-        .values(used_at=database_now(session)),
-    )
-    if not consumed:
+    unused = update(SignInLink).filter_by(link_hash=hash_secret(secret), used_at=None)
+    if not change_rows(session, unused.values(used_at=database_now(session))):
         return LinkRejected(LinkRejectionReason.SPENT, result)
     if not accounts.mark_signed_in(session, result):
         return LinkRejected(LinkRejectionReason.DISABLED, result)

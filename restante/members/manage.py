@@ -242,15 +242,9 @@ def is_last_admin(session: Session, admin: AdminCaller, target: Member) -> bool:
 
 def _select_admin_ids(admin: AdminCaller) -> AnySelect:
     """Select the ids of the tenant's active administrators, in ascending order."""
-    return (
-        select(Member.member_id)
-        .filter_by(
-            tenant_id=admin.tenant_id,
-            role=Role.TENANT_ADMIN.value,
-            status=MemberStatus.ACTIVE.value,
-        )
-        .order_by(Member.member_id)
-    )
+    is_admin = Member.role == Role.TENANT_ADMIN, Member.status == MemberStatus.ACTIVE
+    query = select(Member.member_id).where(Member.tenant_id == admin.tenant_id, *is_admin)
+    return query.order_by(Member.member_id)
 
 
 def _require_another_admin(
@@ -279,16 +273,11 @@ def _parse_role(text: str) -> Role:
 def _get_member(
     session: Session, admin: AdminCaller, public_id: str, *, locked: bool = False
 ) -> Member:
-    member_id = decode_id(Prefix.MEMBER, public_id)
+    has_id = Member.member_id == decode_id(Prefix.MEMBER, public_id)
     if locked:
-        conditions = (
-            Member.member_id == member_id,
-            Member.tenant_id == admin.tenant_id,
-        )
-        session.execute(select(Member.member_id).where(*conditions).with_for_update())
-    return get_or_raise(
-        session, _select_in_tenant(admin.tenant_id).where(Member.member_id == member_id)
-    )
+        lock = select(Member.member_id).where(has_id, Member.tenant_id == admin.tenant_id)
+        session.execute(lock.with_for_update())
+    return get_or_raise(session, _select_in_tenant(admin.tenant_id).where(has_id))
 
 
 def _select_in_tenant(tenant_id: bytes | None) -> Select[Member]:

@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from urllib.parse import urlencode
 
@@ -38,6 +39,7 @@ from restante.egress.url import parse_url
 from restante.errors import RestanteError
 from restante.members.oidc_quirks import ENTRA_TENANT_REMEDY, is_multi_tenant, list_issuer_names
 from restante.members.oidc_settings import SKEW_SECONDS, WELL_KNOWN, OidcConfig
+from restante.members.oidc_state import LoginSecrets
 from restante.tokens import decode_base64url, hash_secret
 
 MAX_TOKEN_AGE_SECONDS = 600
@@ -274,6 +276,10 @@ class ProviderMetadata:
     """False if the provider lists the claims that it supports, and `email_verified` is not one."""
 
 
+def _unfit_error(note: str) -> ProviderFailed:
+    return ProviderFailed(ProviderFailureCause.UNFIT, note)
+
+
 def discovery_url(issuer: str) -> str:
     """Return the URL of the issuer's metadata (OpenID Connect Discovery, section 4)."""
     return issuer.removesuffix("/") + WELL_KNOWN
@@ -292,21 +298,14 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
         raise ProviderFailed(ProviderFailureCause.ISSUER, note)
     methods = _get_string_set(document, "token_endpoint_auth_methods_supported")
     if methods and not methods & {BASIC, POST}:
-        raise ProviderFailed(
-            ProviderFailureCause.UNFIT,
-            f"the provider's token endpoint supports neither {BASIC} nor {POST}",
-        )
+        raise _unfit_error(f"the provider's token endpoint supports neither {BASIC} nor {POST}")
     challenges = _get_string_set(document, "code_challenge_methods_supported")
     if challenges and "S256" not in challenges:
-        raise ProviderFailed(
-            ProviderFailureCause.UNFIT,
-            "the provider does not support PKCE with code_challenge_method=S256",
-        )
+        raise _unfit_error("the provider does not support PKCE with code_challenge_method=S256")
     algorithms = _get_string_set(document, "id_token_signing_alg_values_supported")
     if algorithms and algorithms.isdisjoint(ALGORITHMS):
-        raise ProviderFailed(
-            ProviderFailureCause.UNFIT,
-            f"the provider signs only with {', '.join(sorted(algorithms)):.80}. {_SIGNING_KEY_REMEDY}",
+        raise _unfit_error(
+            f"the provider signs only with {', '.join(sorted(algorithms)):.80}. {_SIGNING_KEY_REMEDY}"
         )
     claims = _get_string_set(document, "claims_supported")
     return ProviderMetadata(
@@ -325,7 +324,7 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
 def _get_required_url(document: Mapping[str, Any], name: str, issuer: str) -> str:
     url = _find_url(document, name, issuer)
     if url is None:
-        raise ProviderFailed(ProviderFailureCause.UNFIT, f"the provider's metadata has no {name}")
+        raise _unfit_error(f"the provider's metadata has no {name}")
     return url
 
 
@@ -337,13 +336,9 @@ def _find_url(document: Mapping[str, Any], name: str, issuer: str) -> str | None
     try:
         scheme = parse_url(value).scheme if isinstance(value, str) else ""
     except EgressRefused as error:
-        raise ProviderFailed(
-            ProviderFailureCause.UNFIT, f"the provider's {name} is not a valid URL: {error.note}"
-        ) from None
+        raise _unfit_error(f"the provider's {name} is not a valid URL: {error.note}") from None
     if scheme not in ("https", parse_url(issuer).scheme):
-        raise ProviderFailed(
-            ProviderFailureCause.UNFIT, f"the provider's {name} is not an https URL"
-        )
+        raise _unfit_error(f"the provider's {name} is not an https URL")
     return str(value)
 
 
@@ -398,26 +393,18 @@ class OidcProvider:
         """Check that the metadata and keys that a login needs are available. Raises ProviderFailed."""
         self.metadata()
         if not self._keys.get(CACHE_SECONDS):
-            raise ProviderFailed(
-                ProviderFailureCause.UNFIT,
-                f"the provider publishes no signing keys. {_SIGNING_KEY_REMEDY}",
-            )
+            raise _unfit_error(f"the provider publishes no signing keys. {_SIGNING_KEY_REMEDY}")
 
     def authorization_url(
-        self,
-        metadata: ProviderMetadata,
-        *,
-        state: str,
-        nonce: str,
-        verifier: str,
-        **parameters: Any,
+        self, metadata: ProviderMetadata, login: LoginSecrets, **parameters: Any
     ) -> str:
         """Build the URL of an authorization request with a PKCE challenge (RFC 7636).
 
         `parameters` are added to the query.
         """
+        endpoint = metadata.authorization_endpoint
         url, _ = self._client(metadata).create_authorization_url(
-            metadata.authorization_endpoint, state, verifier, nonce=nonce, **parameters
+            endpoint, login.state, login.verifier, nonce=login.nonce, **parameters
         )
         return url
 
@@ -438,22 +425,13 @@ class OidcProvider:
 
     def verify(self, tokens: ProviderTokens, *, nonce_hash: bytes, now: float) -> Mapping[str, Any]:
         """Verify the ID token and return its claims. Raises InvalidIdToken or ProviderFailed."""
-        config = self.configuration
-        expected = ExpectedClaims(
-            config.issuer,
-            config.client_id,
-            nonce_hash,
-            now,
-            tokens.access_token,
-        )
-        algorithms = self.metadata().algorithms
+        issuer, client_id = self.configuration.issuer, self.configuration.client_id
+        expected = ExpectedClaims(issuer, client_id, nonce_hash, now, tokens.access_token)
+        verify = partial(verify_id_token, tokens.id_token, algorithms=self.metadata().algorithms)
         try:
-            return verify_id_token(
-                tokens.id_token, self._keys.get(CACHE_SECONDS), expected, algorithms=algorithms
-            )
+            return verify(self._keys.get(CACHE_SECONDS), expected)
         except UnknownProviderKey:
-            keys = self._keys.get(KEY_RELOAD_SECONDS)
-            return verify_id_token(tokens.id_token, keys, expected, algorithms=algorithms)
+            return verify(self._keys.get(KEY_RELOAD_SECONDS), expected)
 
     def userinfo(self, tokens: ProviderTokens, subject: object) -> Mapping[str, Any]:
         """Return the UserInfo claims (OpenID Connect Core, section 5.3), or {} if unavailable."""
@@ -568,8 +546,8 @@ class _CachedResponse(Generic[T]):
         self._load = load
         self._monotonic = monotonic
         self._lock = threading.Lock()
-        self._loaded_at = 0.0
-        self._last_failure: tuple[float, ProviderFailed] | None = None
+        self._loaded_at = self._failed_at = 0.0
+        self._failure: ProviderFailed | None = None
         self.value: T | None = None
 
     def get(self, max_age_seconds: float) -> T:
@@ -578,17 +556,14 @@ class _CachedResponse(Generic[T]):
             now = self._monotonic()
             if self.value is not None and now - self._loaded_at < max_age_seconds:
                 return self.value
-            if (
-                self._last_failure is not None
-                and now - self._last_failure[0] < FAILURE_CACHE_SECONDS
-            ):
-                raise ProviderFailed(self._last_failure[1].cause, self._last_failure[1].note)
+            if self._failure is not None and now - self._failed_at < FAILURE_CACHE_SECONDS:
+                raise ProviderFailed(self._failure.cause, self._failure.note)
             try:
                 self.value = self._load()
             except ProviderFailed as error:
-                self._last_failure = (self._monotonic(), error)
+                self._failed_at, self._failure = self._monotonic(), error
                 raise
-            self._loaded_at, self._last_failure = now, None
+            self._loaded_at, self._failure = now, None
             return self.value
 
 

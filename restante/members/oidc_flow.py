@@ -24,6 +24,8 @@ from restante.members import oidc_client, oidc_state, oidc_users
 from restante.members.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
 from restante.members.oidc_quirks import build_prompt_parameters
 from restante.members.oidc_settings import SKEW_SECONDS
+from restante.members.oidc_state import LoginState
+from restante.members.oidc_users import LoginFailed, LoginSucceeded, OidcFailure, reject_login
 from restante.members.sessions import resume_session
 from restante.storage.transaction import Database
 
@@ -92,7 +94,7 @@ class OidcFlow:
         return_path: str,
         sudo: bool = False,
         switch_account: bool = False,
-    ) -> str | oidc_users.LoginFailed:
+    ) -> str | LoginFailed:
         """Start a login and return the provider's URL to redirect to.
 
         Args:
@@ -109,65 +111,57 @@ class OidcFlow:
             metadata = self.provider.metadata()
         except oidc_client.ProviderFailed as error:
             _log_provider_failure(error)
-            return oidc_users.LoginFailed(oidc_users.OidcFailure.PROVIDER)
+            return LoginFailed(OidcFailure.PROVIDER)
         login = self._database.run(lambda s: self._create_state(s, visit, return_path, sudo=sudo))
-        if isinstance(login, oidc_users.LoginFailed):
+        if isinstance(login, LoginFailed):
             return login
         prompt = build_prompt_parameters(self.provider.configuration.issuer, reauthenticate=sudo)
-        return self.provider.authorization_url(
-            metadata,
-            state=login.state,
-            nonce=login.nonce,
-            verifier=login.verifier,
-            **(_ASK_FOR_AUTH_TIME | (prompt if sudo or switch_account else {})),
-        )
+        parameters = _ASK_FOR_AUTH_TIME | (prompt if sudo or switch_account else {})
+        return self.provider.authorization_url(metadata, login, **parameters)
 
     def finish(
         self, visit: BrowserRequest, response: AuthorizationResponse
-    ) -> oidc_users.LoginSucceeded | oidc_users.LoginFailed:
+    ) -> LoginSucceeded | LoginFailed:
         """Handle the provider's callback. Raises RateLimited after too many failures from the address."""
         login_state = self._database.run(lambda s: self._consume_state(s, visit, response))
-        if isinstance(login_state, oidc_users.LoginFailed):
+        if isinstance(login_state, LoginFailed):
             return login_state
         result = self._authenticate(visit, login_state, response)
-        if isinstance(result, oidc_users.LoginSucceeded):
+        if isinstance(result, LoginSucceeded):
             return result
         # A new installation has no member yet who could read the reason in the audit log.
         log.warning(
             "A sign-in through the identity provider was refused.",
             extra={"tag": "oidc_sign_in_refused", "detail": result.detail},
         )
-        if login_state.session_id is None or result.reason is oidc_users.OidcFailure.SESSION_OVER:
+        if login_state.session_id is None or result.reason is OidcFailure.SESSION_OVER:
             return result
         return replace(result, sudo_return_path=login_state.return_path)
 
     def _authenticate(
-        self,
-        visit: BrowserRequest,
-        login_state: oidc_state.LoginState,
-        response: AuthorizationResponse,
-    ) -> oidc_users.LoginSucceeded | oidc_users.LoginFailed:
+        self, visit: BrowserRequest, login_state: LoginState, response: AuthorizationResponse
+    ) -> LoginSucceeded | LoginFailed:
         try:
             identity, auth_time = self._fetch_identity(login_state, response)
         except oidc_client.ProviderFailed as error:
             _log_provider_failure(error)
-            return self._reject(visit, oidc_users.OidcFailure.PROVIDER, str(error.cause))
+            return self._reject(visit, OidcFailure.PROVIDER, str(error.cause))
         except _AuthorizationDenied as error:
-            return self._reject(visit, oidc_users.OidcFailure.DENIED, error.note)
+            return self._reject(visit, OidcFailure.DENIED, error.note)
         except oidc_client.InvalidIdToken as error:
-            return self._reject(visit, oidc_users.OidcFailure.TOKEN, error.note)
+            return self._reject(visit, OidcFailure.TOKEN, error.note)
         return self._database.run(
             lambda s: self._complete_login(s, visit, login_state, identity, auth_time)
         )
 
     def _create_state(
         self, session: Session, visit: BrowserRequest, return_path: str, *, sudo: bool
-    ) -> oidc_state.LoginSecrets | oidc_users.LoginFailed:
+    ) -> oidc_state.LoginSecrets | LoginFailed:
         session_id = None
         if sudo:
             signed_in = resume_session(session, visit.session_token)
             if signed_in is None:
-                return oidc_users.LoginFailed(oidc_users.OidcFailure.SESSION_OVER)
+                return LoginFailed(OidcFailure.SESSION_OVER)
             session_id = signed_in.session_id
         caller = session_id.hex() if session_id else get_network(visit.audit.address)
         limit_attempts(session, f"departure:{caller}", limit=MAX_LOGIN_STARTS)
@@ -181,16 +175,16 @@ class OidcFlow:
 
     def _consume_state(
         self, session: Session, visit: BrowserRequest, response: AuthorizationResponse
-    ) -> oidc_state.LoginState | oidc_users.LoginFailed:
+    ) -> LoginState | LoginFailed:
         login_state = oidc_state.consume_login_state(
             session, self._encryptor, state=response.state, browser=visit.browser
         )
         if isinstance(login_state, oidc_state.InvalidState):
-            return oidc_users.reject_login(session, login_state, audit=visit.audit)
+            return reject_login(session, login_state, audit=visit.audit)
         return login_state
 
     def _fetch_identity(
-        self, login_state: oidc_state.LoginState, response: AuthorizationResponse
+        self, login_state: LoginState, response: AuthorizationResponse
     ) -> tuple[OidcIdentity, float | None]:
         """Redeem the code, outside any transaction. Return the identity and its `auth_time`."""
         config, metadata = self.provider.configuration, self.provider.metadata()
@@ -228,19 +222,14 @@ class OidcFlow:
         self,
         session: Session,
         visit: BrowserRequest,
-        login_state: oidc_state.LoginState,
+        login_state: LoginState,
         identity: OidcIdentity,
         auth_time: float | None,
-    ) -> oidc_users.LoginSucceeded | oidc_users.LoginFailed:
+    ) -> LoginSucceeded | LoginFailed:
         config = self.provider.configuration
         if identity.unmet_claim is not None:
-            return oidc_users.reject_login(
-                session,
-                oidc_users.OidcFailure.REQUIRED_CLAIM,
-                audit=visit.audit,
-                identity=identity,
-                note=identity.unmet_claim,
-            )
+            failure, note = OidcFailure.REQUIRED_CLAIM, identity.unmet_claim
+            return reject_login(session, failure, audit=visit.audit, identity=identity, note=note)
         if login_state.session_id is not None:
             return oidc_users.reauthenticate_identity(
                 session,
@@ -265,12 +254,8 @@ class OidcFlow:
             replaces=visit.session_token,
         )
 
-    def _reject(
-        self, visit: BrowserRequest, reason: oidc_users.OidcFailure, note: str
-    ) -> oidc_users.LoginFailed:
-        return self._database.run(
-            lambda s: oidc_users.reject_login(s, reason, audit=visit.audit, note=note)
-        )
+    def _reject(self, visit: BrowserRequest, reason: OidcFailure, note: str) -> LoginFailed:
+        return self._database.run(lambda s: reject_login(s, reason, audit=visit.audit, note=note))
 
 
 class _AuthorizationDenied(oidc_client.InvalidIdToken):

@@ -97,17 +97,12 @@ def bind_identity(
     session: Session, user: Member, identity: OidcIdentity, audit: AuditContext
 ) -> None:
     """Bind a member to an identity, and delete their unused links in favour of the provider."""
+    statement = update(Member).values(
+        oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
+    )
     with retry_on_duplicate():
-        result = change_rows(
-            session,
-            update(Member)
-            .filter_by(member_id=user.id, oidc_hash=None)
-            .values(
-                oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
-            ),
-        )
-    if not result:
-        raise RetryTransaction
+        if not change_rows(session, statement.filter_by(member_id=user.id, oidc_hash=None)):
+            raise RetryTransaction
     delete_unused_links(session, user)
     reason = f"linked {user.email} to the subject {identity.subject} at {identity.issuer}"
     record(session, user.tenant_id, audit, Action.MEMBER_BIND, user.public_id, reason=reason)
@@ -387,11 +382,7 @@ def list_other_members(session: Session, signed_in: sessions.SignedIn) -> list[M
         return []
     confirmed = Member.signed_in_at >= signed_in.created_at
     members = list_bound_members(session, key, confirmed)
-    return [
-        candidate
-        for candidate in members
-        if candidate.id != signed_in.member.id and candidate.is_active
-    ]
+    return [other for other in members if other.id != signed_in.member.id and other.is_active]
 
 
 def switch_to_member(

@@ -14,11 +14,11 @@ from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
-from restante.errors import NotFound, ValidationFailed
+from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id, new_id
 from restante.models.members import Member, Passkey
 from restante.storage.clock import database_now
-from restante.storage.loading import change_rows
+from restante.storage.loading import change_rows, get_or_raise
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 
 MAX_PASSKEYS = 20
@@ -60,13 +60,9 @@ def add_passkey(
 
 def record_use(session: Session, used: Passkey, sign_count: int) -> None:
     """Save the time and the new counter. Retry the transaction if the passkey has changed."""
-    result = change_rows(
-        session,
-        update(Passkey)
-        .filter_by(passkey_id=used.id, sign_count=used.sign_count)
-        .values(sign_count=sign_count, used_at=database_now(session)),
-    )
-    if not result:
+    unchanged = update(Passkey).filter_by(passkey_id=used.id, sign_count=used.sign_count)
+    statement = unchanged.values(sign_count=sign_count, used_at=database_now(session))
+    if not change_rows(session, statement):
         raise RetryTransaction
 
 
@@ -99,11 +95,8 @@ def _remove(session: Session, owner: Member, found: Passkey, audit: AuditContext
 
 
 def _get(session: Session, owner: Member, public_id: str) -> Passkey:
-    passkey_id = decode_id(Prefix.PASSKEY, public_id)
-    for found in list_passkeys(session, owner):
-        if found.id == passkey_id:
-            return found
-    raise NotFound
+    has_id = Passkey.passkey_id == decode_id(Prefix.PASSKEY, public_id)
+    return get_or_raise(session, select(Passkey).where(has_id, Passkey.member_id == owner.id))
 
 
 def _record_change(

@@ -174,10 +174,8 @@ def revoke_session(
     """End one of a member's sessions by its `ses_…` id. Raises NotFound if there is none."""
     session_id = decode_id(Prefix.SESSION, public_id)
     delete_device_links(session, user.id)
-    result = change_rows(
-        session, delete(MemberSession).filter_by(session_id=session_id, member_id=user.id)
-    )
-    if session_id is None or not result:
+    statement = delete(MemberSession).filter_by(session_id=session_id, member_id=user.id)
+    if not change_rows(session, statement):
         raise NotFound
     record(session, user.tenant_id, audit, Action.SESSION_REVOKE, public_id, reason=user.email)
 
@@ -191,20 +189,12 @@ def revoke_all_sessions(
 ) -> int:
     """End all of a member's sessions except `except_id`, and return how many ended."""
     delete_device_links(session, user.id)
-    conditions = [
-        MemberSession.member_id == user.id,
-        MemberSession.expires_at > database_now(session),
-    ]
+    id_, is_own = MemberSession.session_id, MemberSession.member_id == user.id
+    live = select(id_).where(is_own, MemberSession.expires_at > database_now(session))
     if except_id is not None:
-        conditions.append(MemberSession.session_id != except_id)
-    result = session.execute(select(MemberSession.session_id).where(*conditions).with_for_update())
-    ended = sorted(result.scalars())
-    session.execute(
-        delete(MemberSession).where(
-            MemberSession.session_id.in_(ended),
-            MemberSession.member_id == user.id,
-        )
-    )
+        live = live.where(id_ != except_id)
+    ended = sorted(session.scalars(live.with_for_update()))
+    session.execute(delete(MemberSession).where(id_.in_(ended), is_own))
     for session_id in ended:
         target = encode_id(Prefix.SESSION, session_id)
         record(session, user.tenant_id, audit, Action.SESSION_REVOKE, target, reason=user.email)
@@ -296,12 +286,8 @@ def switch_member(
 
 def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any) -> str:
     token = new_secret(_SESSION_PREFIX)
-    result = change_rows(
-        session,
-        update(MemberSession)
-        .filter_by(session_id=signed_in.session_id, member_id=signed_in.member.id)
-        .values(token_hash=hash_secret(token), **values),
-    )
-    if not result:
+    statement = update(MemberSession).values(token_hash=hash_secret(token), **values)
+    own = statement.filter_by(session_id=signed_in.session_id, member_id=signed_in.member.id)
+    if not change_rows(session, own):
         raise NotFound
     return token

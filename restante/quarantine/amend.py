@@ -24,7 +24,7 @@ from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
 from restante.inbox.retries import load_policy
-from restante.lifecycle import Trigger
+from restante.lifecycle import Trigger, has_passed
 from restante.models.accounts import Client
 from restante.permissions.roles import PermissionDenied
 from restante.quarantine import redrive
@@ -141,9 +141,7 @@ def publish_correction(
         max_attempts=original.max_attempts,
         key_hash=None if ordering_key is None else hash_key(ordering_key),
         available_at=now,
-        expires_at=original.expires_at
-        if original.expires_at and original.expires_at > now
-        else None,
+        expires_at=None if has_passed(original.expires_at, now) else original.expires_at,
         envelope=orjson.dumps(envelope),
         options=EventOptions(backoff or load_policy(session, found.project_id).backoff).dump(),
         payload=payload,

@@ -73,15 +73,8 @@ def list_groups(session: Session, admin: AdminCaller, filters: FailureFilter) ->
     if not (counted := session.execute(groups).all()):
         return []
     samples = RepeatedSelect(
-        select_failures(
-            tenant_id,
-            filters,
-            failure.event_id,
-            failure.recipient_id,
-            failure.code,
-            failure.message,
-        )
-        .add_columns(EVENT_TYPE.label("type"))
+        select_failures(tenant_id, filters, failure.event_id, failure.recipient_id)
+        .add_columns(failure.code, failure.message, EVENT_TYPE.label("type"))
         .where(signature == bindparam("name"), at == bindparam("at"))
         .order_by(failure.event_id.desc())
         .limit(1)

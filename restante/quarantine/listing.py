@@ -66,11 +66,9 @@ def list_quarantined(
     # pages.
     list_key = ("quarantined", admin.tenant_id.hex(), repr(replace(filters, since=None)))
     position = pagination.decode(session, list_key, token)
-    at, signature, id_ = (
-        EventFailure.quarantined_at,
-        EventFailure.failure_signature,
-        EventFailure.event_id,
-    )
+    at = EventFailure.quarantined_at
+    signature = EventFailure.failure_signature
+    id_ = EventFailure.event_id
     query = (
         select_failures(admin.tenant_id, filters, at, signature, id_)
         .order_by(at.desc(), signature.desc(), id_.desc())  # This is the index order.

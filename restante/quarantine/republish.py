@@ -70,21 +70,13 @@ def republish(
     found = rows.get_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
     copy_id, now = new_id(), database_now(session)
+    payload = found.row.payload
     publish_correction(
-        session,
-        tenant_id,
-        found,
-        found.row.payload,
-        event_id=copy_id,
-        by=actor,
-        inbox=inbox,
-        now=now,
+        session, tenant_id, found, payload, event_id=copy_id, by=actor, inbox=inbox, now=now
     )
     rows.mark_republished(session, found.event_id, copy_id)
-    old_id, new_public_id = (
-        encode_id(Prefix.EVENT, found.event_id),
-        encode_id(Prefix.EVENT, copy_id),
-    )
+    old_id = encode_id(Prefix.EVENT, found.event_id)
+    new_public_id = encode_id(Prefix.EVENT, copy_id)
     kind, generation = timeline.TimelineKind.REPUBLISHED, found.row.claim_generation
     entry = timeline.TimelineEntry(
         found.event_id, kind, generation, reason=reason, actor=actor.label

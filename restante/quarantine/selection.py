@@ -51,16 +51,8 @@ EVENT_TYPE, EVENT_SENDER = (
     for column in _EVENT.c["type", "sender"]
 )
 """The type and the sender of the event, in a query on `event_failure`."""
-_LAST_POSITION = (
-    select(OrderingKey.ordering_sequence)
-    .where(
-        *(
-            column == InboxEvent.__table__.c[column.name]
-            for column in OrderingKey.__table__.primary_key
-        )
-    )
-    .scalar_subquery()
-)
+_IS_EVENTS_KEY = [c == InboxEvent.__table__.c[c.name] for c in OrderingKey.__table__.primary_key]
+_LAST_POSITION = select(OrderingKey.ordering_sequence).where(*_IS_EVENTS_KEY).scalar_subquery()
 
 
 class SelectedEventRow(NamedTuple):
@@ -292,9 +284,8 @@ def _load_late_events(session: Session, events: Sequence[SelectedEventRow]) -> s
     for row in followed:
         own, positions = not_null(row.ordering_sequence), unsettled[row.key_hash]
         last = not_null(row.last_position)
-        if count_positions(own, last) > bisect_right(positions, last) - bisect_right(
-            positions, own
-        ):
+        still_open = bisect_right(positions, last) - bisect_right(positions, own)
+        if count_positions(own, last) > still_open:
             late.add(row.event_id)
     return late
 

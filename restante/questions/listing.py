@@ -224,20 +224,19 @@ def audit_reads(
     """
     tenant_id, targets = not_null(person.tenant_id), set(event_ids)
     if once and targets:
-        targets -= set(
-            session.scalars(
-                select(AuditEntry.target)
-                .with_hint(AuditEntry, _TARGET_INDEX_HINT, "mysql")
-                .where(
-                    AuditEntry.chain_id == tenant_id,
-                    AuditEntry.target.in_(sorted(targets)),
-                    # RTRIM changes no value. It keeps SQLite from scanning by action or by actor.
-                    func.rtrim(AuditEntry.action) == Action.PAYLOAD_READ.value,
-                    func.rtrim(AuditEntry.actor_id) == person.public_id,
-                    AuditEntry.reason == reason,
-                )
+        earlier = (
+            select(AuditEntry.target)
+            .with_hint(AuditEntry, _TARGET_INDEX_HINT, "mysql")
+            .where(
+                AuditEntry.chain_id == tenant_id,
+                AuditEntry.target.in_(sorted(targets)),
+                # RTRIM changes no value. It keeps SQLite from scanning by action or by actor.
+                func.rtrim(AuditEntry.action) == Action.PAYLOAD_READ.value,
+                func.rtrim(AuditEntry.actor_id) == person.public_id,
+                AuditEntry.reason == reason,
             )
         )
+        targets -= set(session.scalars(earlier))
     for target in sorted(targets):
         record(session, tenant_id, audit, Action.PAYLOAD_READ, target, reason=reason)
 

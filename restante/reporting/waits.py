@@ -18,7 +18,10 @@ from sqlalchemy.orm import Session
 from restante.accounts.clients import load_agent
 from restante.auth.access import load_claimable_projects
 from restante.callbacks import callbacks
-from restante.callbacks.scheduler import load_delivery_permissions
+from restante.callbacks.scheduler import (
+    list_callback_projects,
+    load_active_agents,
+)
 from restante.ids import Prefix, parse_id
 from restante.inbox import indexes, rows
 from restante.inbox.outages import MAX_REPORT_GAP
@@ -188,9 +191,9 @@ def _add_callbacks(session: Session, facts: Mapping[bytes, InboxFacts]) -> None:
         Callback.agent_id.in_(list(facts)), Callback.status.not_in(("rejected", "removed"))
     )
     hooks = sorted(session.scalars(query), key=_is_working)
-    permissions = load_delivery_permissions(session, {hook.agent_id for hook in hooks})
-    for hook in [hook for hook in hooks if hook.agent_id in permissions]:
-        for project in permissions[hook.agent_id].projects(hook.mode, hook.projects):
+    agents = load_active_agents(session, {hook.agent_id for hook in hooks})
+    for hook in hooks:
+        for project in list_callback_projects(agents.get(hook.agent_id), hook):
             facts[hook.agent_id].callbacks[project.id] = hook
             if hook.mode is CallbackMode.DELIVER:  # The server claims for it.
                 facts[hook.agent_id].project_ids.add(project.id)

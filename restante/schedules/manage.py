@@ -318,8 +318,7 @@ def _select_schedules(session: Session, caller: Caller) -> Select[Schedule]:
     own = query.where(Schedule.created_by == caller.public_id)
     if caller.has(TenantScope.EVENTS_READ):
         return own
-    in_token = caller.allowed_projects(ScopeAction.PUBLISH) + caller.allowed_projects(
-        ScopeAction.READ
-    )
-    left_out = set(list_publishable_projects(session, caller)) - {p.slug for p in in_token}
+    actions = (ScopeAction.PUBLISH, ScopeAction.READ)
+    in_token = {p.slug for action in actions for p in caller.allowed_projects(action)}
+    left_out = set(list_publishable_projects(session, caller)) - in_token
     return own.where(Project.slug.not_in(sorted(left_out)))

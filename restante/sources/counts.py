@@ -24,28 +24,20 @@ MAX_DETAIL_CHARACTERS = 500
 
 def create_counts(session: Session, source_id: bytes) -> None:
     """Start a new source's counts at zero."""
-    insert_many(
-        session,
-        SourceCount,
-        [{"source_id": source_id, "outcome": outcome.value} for outcome in sorted(Outcome)],
-    )
+    rows = [{"source_id": source_id, "outcome": outcome.value} for outcome in sorted(Outcome)]
+    insert_many(session, SourceCount, rows)
 
 
 def add_count(
     session: Session, source_id: bytes, outcome: Outcome, detail: str, deliveries: int = 1
 ) -> bool:
     """Add to one count. Returns False if the source has been deleted."""
-    result = change_rows(
-        session,
-        update(SourceCount)
-        .where(SourceCount.source_id == source_id, SourceCount.outcome == outcome.value)
-        .values(
-            deliveries=SourceCount.deliveries + deliveries,
-            last_at=database_now(session),
-            last_detail=detail[:MAX_DETAIL_CHARACTERS],
-        ),
+    statement = update(SourceCount).values(
+        deliveries=SourceCount.deliveries + deliveries,
+        last_at=database_now(session),
+        last_detail=detail[:MAX_DETAIL_CHARACTERS],
     )
-    return bool(result)
+    return bool(change_rows(session, statement.filter_by(source_id=source_id, outcome=outcome)))
 
 
 def delete_counts(session: Session, source_id: bytes) -> None:
@@ -88,7 +80,4 @@ def list_refusing_sources(
         .order_by(refused_at.desc(), Source.name)
         .limit(limit)
     )
-    return [
-        RefusingSource(encode_id(Prefix.SOURCE, row.source_id), row.name, row.refused_at)
-        for row in rows
-    ]
+    return [RefusingSource(encode_id(Prefix.SOURCE, id_), name, at) for id_, name, at in rows]

@@ -10,8 +10,9 @@ from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from secrets import compare_digest, token_bytes
+from typing import Any
 
-from sqlalchemy import delete, or_, select
+from sqlalchemy import Row, delete, or_, select
 from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
@@ -98,7 +99,7 @@ class SourceSecrets:
         of_source = SourceSecret.source_id == source_id
         is_current = of_source & SourceSecret.expires_at.is_(None)
         row = session.scalar(select(SourceSecret).where(is_current))
-        current = None if row is None else self._decrypt(row.secret_id, row.secret_encrypted)
+        current = None if row is None else self._decrypt(row)
         if current is not None and compare_digest(current.encode(), secret.encode()):
             return
         if row is not None:
@@ -120,13 +121,10 @@ class SourceSecrets:
         Raises:
             DecryptionFailed: None of them can be decrypted. Setting a new secret repairs this.
         """
-        rows = session.execute(
-            select(SourceSecret.secret_id, SourceSecret.secret_encrypted).where(
-                SourceSecret.source_id == source_id,
-                or_(SourceSecret.expires_at.is_(None), SourceSecret.expires_at > now),
-            )
-        )
-        decrypted = [self._decrypt(row.secret_id, row.secret_encrypted) for row in rows]
+        is_valid = or_(SourceSecret.expires_at.is_(None), SourceSecret.expires_at > now)
+        query = select(SourceSecret.__table__).where(SourceSecret.source_id == source_id, is_valid)
+        rows = session.execute(query)
+        decrypted = [self._decrypt(row) for row in rows]
         if decrypted and not any(decrypted):
             raise DecryptionFailed
         return [secret for secret in decrypted if secret is not None]
@@ -135,15 +133,12 @@ class SourceSecrets:
         """Return the public ids of all sources whose current secret cannot be decrypted."""
         query = select(SourceSecret).where(SourceSecret.expires_at.is_(None))
         rows = session.scalars(query)
-        return [
-            encode_id(Prefix.SOURCE, row.source_id)
-            for row in rows
-            if not self._decrypt(row.secret_id, row.secret_encrypted)
-        ]
+        return [encode_id(Prefix.SOURCE, row.source_id) for row in rows if not self._decrypt(row)]
 
-    def _decrypt(self, secret_id: bytes, encrypted: bytes) -> str | None:
+    def _decrypt(self, row: SourceSecret | Row[Any]) -> str | None:
+        context = encryption_context(row.secret_id)
         try:
-            return self._encryptor.decrypt(encrypted, encryption_context(secret_id)).decode()
+            return self._encryptor.decrypt(row.secret_encrypted, context).decode()
         except DecryptionFailed:
             return None
 

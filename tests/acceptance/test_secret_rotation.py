@@ -17,9 +17,9 @@ import pytest
 from sqlalchemy import update
 
 from restante.accounts.tenants import get_tenant
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.auth.oauth.refresh_tokens import create_family
 from restante.ids import Prefix, decode_id
-from restante.models.auth import ServerKey
+from restante.models.auth import Login, ServerKey
 from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
@@ -88,8 +88,10 @@ class SignedTenant:
 
         def work(session: Any) -> str:
             tenant_id = get_tenant(session, "acme").id
-            login = ApprovedDevice(agent_id, tenant_id, self.agent["client_id"], [scope])
-            return create_family(session, login, now=database_now(session)).refresh_token
+            login = Login(
+                principal_id=agent_id, tenant_id=tenant_id, client=self.agent["client_id"]
+            )
+            return create_family(session, login, [scope], now=database_now(session)).refresh_token
 
         return self.database.run(work)
 

@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session
 from restante.audit.entries import IN_PROCESS
 from restante.callbacks import registration
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.scheduler import load_delivery_permissions
+from restante.callbacks.scheduler import load_active_agents
 from restante.egress.policy import Policy, parse_allowlist
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import Callback, CallbackChallenge
@@ -120,7 +120,7 @@ class Webhooks:
         with self._connect() as hooks:
             run = hooks.database.run
             run(lambda s: s.execute(delete(CallbackChallenge)))  # These rows limit the rate.
-            agent = run(lambda s: load_delivery_permissions(s, [agent_id]))[agent_id]
+            agent = run(lambda s: load_active_agents(s, [agent_id]))[agent_id]
             url = f"https://{HOST}:{self.receiver.port}/{next(self._paths)}"
             self.active[agent_id] = hooks.active(agent, url=url)
 
@@ -133,7 +133,7 @@ class Webhooks:
 
         def apply(session: Session) -> dict[str, int]:
             if step is CallbackTransition.REMOVE:
-                agent = load_delivery_permissions(session, [agent_id])[agent_id].agent
+                agent = load_active_agents(session, [agent_id])[agent_id]
                 registration.remove(session, agent, webhook.id, audit=IN_PROCESS)
             else:
                 hooks.decide_in(session, webhook, step)

@@ -14,10 +14,7 @@ from datetime import timedelta
 from functools import cache
 from typing import Any, Protocol
 
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
-from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
-from cryptography.hazmat.primitives.hashes import SHA256, SHA512
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
@@ -25,14 +22,11 @@ from sqlalchemy.orm import Session
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.oauth.login_clients import find_document_host
-from restante.auth.signatures.jwk import PublicKey, parse_jwk, thumbprint
+from restante.auth.signatures.jwk import PublicKey, VerifyingKey, parse_jwk, thumbprint
 from restante.ids import Prefix, encode_id
 from restante.models.auth import PUBLIC_JWK, Algorithm, UsedAssertion
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.tokens import decode_base64url, hash_secret
-
-_P256_BYTES = 32
-_PSS = padding.PSS(padding.MGF1(SHA512()), SHA512().digest_size)
 
 
 class AssertionKeyRow(Protocol):
@@ -42,23 +36,6 @@ class AssertionKeyRow(Protocol):
     principal_id: bytes
     tenant_id: bytes
     public_jwk: Mapping[str, str]
-
-
-def verify_signature(key: PublicKey, signature: bytes, signed: bytes) -> None:
-    """Verify a JWS signature with EdDSA, ES256 or PS512, by key type (RFC 7518, section 3).
-
-    Raises InvalidSignature if the signature was not made with this key.
-    """
-    if isinstance(key, ed25519.Ed25519PublicKey):
-        key.verify(signature, signed)
-    elif isinstance(key, ec.EllipticCurvePublicKey):
-        if len(signature) != 2 * _P256_BYTES:
-            raise InvalidSignature
-        r, s = signature[:_P256_BYTES], signature[_P256_BYTES:]
-        der = encode_dss_signature(int.from_bytes(r), int.from_bytes(s))
-        key.verify(der, signed, ec.ECDSA(SHA256()))
-    else:
-        key.verify(signature, signed, _PSS, SHA512())
 
 
 ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
@@ -80,7 +57,6 @@ INVALID_INPUT_ERRORS = (
     AttributeError,
     RecursionError,
     OverflowError,
-    InvalidSignature,
 )
 
 
@@ -162,19 +138,20 @@ def _find_signer(
         if parsed.header.get("alg") != ALGORITHMS[algorithm] or kid not in (None, *names):
             continue
         tried += 1
-        if _is_signed_by(key, parsed):
+        if verify_signature(algorithm, key, parsed):
             return row
-    if not tried and (dummy_key := _dummy_keys().get(str(parsed.header.get("alg")))) is not None:
-        _is_signed_by(dummy_key, parsed)
+    for algorithm, name in ALGORITHMS.items():
+        if not tried and parsed.header.get("alg") == name:
+            verify_signature(algorithm, _dummy_keys()[name], parsed)
     return None
 
 
-def _is_signed_by(key: PublicKey, parsed: _ParsedAssertion) -> bool:
-    try:
-        verify_signature(key, parsed.signature, parsed.signed)
-    except INVALID_INPUT_ERRORS:
-        return False
-    return True
+def verify_signature(algorithm: Algorithm, key: PublicKey, parsed: _ParsedAssertion) -> bool:
+    """Return whether the key made the signature.
+
+    EdDSA, ES256 and PS512 (RFC 7518, section 3) equal their counterparts in RFC 9421.
+    """
+    return VerifyingKey.from_material("", algorithm, key).verifies(parsed.signature, parsed.signed)
 
 
 @cache
@@ -224,14 +201,10 @@ def _require_timestamp(value: object) -> float:
 
 
 def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at: float) -> bool:
+    keep_until = from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS)
+    row = {"principal_id": principal_id, "jti_hash": hash_secret(jti), "expires_at": keep_until}
     try:
-        session.execute(
-            insert(UsedAssertion).values(
-                principal_id=principal_id,
-                jti_hash=hash_secret(jti),
-                expires_at=from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS),
-            )
-        )
+        session.execute(insert(UsedAssertion).values(row))
     except IntegrityError:
         return False
     return True

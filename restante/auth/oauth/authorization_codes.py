@@ -22,9 +22,9 @@ from restante.auth.oauth.consent import Approval
 from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, load_remaining_scopes, sanitize_text
 from restante.auth.oauth.login_clients import find_document_host
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
+from restante.auth.oauth.refresh_tokens import LoginGrant, create_family
 from restante.ids import Prefix, encode_id
-from restante.models.auth import AuthorizationCode
+from restante.models.auth import AuthorizationCode, Login
 from restante.storage.clock import database_now
 from restante.tokens import hash_secret, new_secret
 
@@ -95,20 +95,19 @@ def redeem_code(
     if not scopes:
         record_code_denial(session, code.principal_id, NO_SCOPES_LEFT, audit=audit)
         return None
-    login = ApprovedDevice(
+    login = Login(
         principal_id=code.principal_id,
         tenant_id=code.tenant_id,
         client=code.client,
-        scopes=scopes,
         approved_by=code.approved_by,
         host=sanitize_text(parse_redirect_uri(code.redirect_uri).host, 190),
         user_agent=sanitize_text(user_agent, 512),
         address=audit.address,
         audience=code.audience,
-        description=code.description,
     )
-    grant = create_family(session, login, now=database_now(session))
-    code.family_id = grant.family_id
+    now = database_now(session)
+    grant = create_family(session, login, scopes, now=now, description=code.description)
+    code.family_id = login.family_id
     session.flush()
     target = encode_id(Prefix.AGENT, code.principal_id)
     record(session, code.tenant_id, audit, Action.TOKEN_ISSUE, target, reason="browser")

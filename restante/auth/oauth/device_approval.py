@@ -24,6 +24,7 @@ from restante.accounts.names import find_agent_id_by_name, load_client_name
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, abbreviate
+from restante.auth.approved_logins import select_live_logins
 from restante.auth.rate_limits import check_failure_limit, count_failure
 from restante.context import UserCodeHasher, context
 from restante.crypto import derive_key
@@ -31,7 +32,7 @@ from restante.egress.addresses import get_network
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
-from restante.models.auth import GRANTED, Credential, DeviceAuthorization, Login
+from restante.models.auth import GRANTED, DeviceAuthorization, Login
 from restante.models.members import Member
 from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
@@ -236,11 +237,8 @@ def deny(
     request = find_device_request(session, user_code, member=member, audit=audit)
     if request is None or request.decided:
         return request
-    target = (
-        encode_id(Prefix.AGENT, request.principal_id)
-        if request.principal_id
-        else request.authorization.client
-    )
+    agent_id = request.principal_id
+    target = encode_id(Prefix.AGENT, agent_id) if agent_id else request.authorization.client
     reason = _describe_location(request)
     record(session, member.tenant_id, audit, Action.DEVICE_DENY, target, reason=reason)
     return _save_decision(session, request, member, Decision.DENIED)
@@ -270,12 +268,8 @@ def require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> st
 
 
 def _describe_location(request: DeviceRequest) -> str:
-    return " at ".join(
-        filter(
-            None,
-            (abbreviate(request.authorization.host) or "a device", request.authorization.address),
-        )
-    )
+    host, address = abbreviate(request.authorization.host), request.authorization.address
+    return (host or "a device") + (f" at {address}" if address else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,18 +295,10 @@ class DeviceReview:
 
 
 @dataclass(frozen=True, slots=True)
-class AgentChoice:
-    """An agent that the member may pick for a device."""
-
-    agent_id: str
-    name: str
-
-
-@dataclass(frozen=True, slots=True)
 class AgentChoices:
     """A page of agents, ordered by name. `more` is true if another page follows."""
 
-    agents: Sequence[AgentChoice]
+    agents: Sequence[Client]
     more: bool
 
 
@@ -329,9 +315,8 @@ def review_device(
     agent = load_agent(session, tenant_id, principal_id)
     grants = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
     granted = {str(scope): scope for scope in grants}
-    requested = (device.authorization.requested_scopes or "").split() or list(granted)[
-        :MAX_OFFERED_SCOPES
-    ]
+    named = (device.authorization.requested_scopes or "").split()
+    requested = named or list(granted)[:MAX_OFFERED_SCOPES]
     blocked_reason = None
     if agent.status is not ClientStatus.ACTIVE:
         blocked_reason = f"This agent is {agent.status}."
@@ -340,7 +325,9 @@ def review_device(
     elif not requested:
         blocked_reason = "This agent has no scopes."
     scopes = [granted[text] for text in requested if text in granted]
-    logins, seen_at = _count_logins(session, principal_id)
+    live = select_live_logins(session).where(Login.principal_id == principal_id)
+    totals = live.with_only_columns(func.count(), func.max(Login.refreshed_at))
+    logins, seen_at = session.execute(totals).one()
     return DeviceReview(
         agent_id=agent.public_id,
         agent_name=agent.name,
@@ -357,7 +344,7 @@ def list_agent_choices(
     session: Session, tenant_id: bytes, *, search: str = "", after: str = "", limit: int = 12
 ) -> AgentChoices:
     """Return a page of active agents whose name contains `search` and sorts after `after`."""
-    query = select(Client.principal_id, Client.name).where(
+    query = select(Client).where(
         Client.tenant_id == tenant_id,
         Client.kind == PrincipalKind.AGENT.value,
         Client.status == "active",
@@ -365,22 +352,5 @@ def list_agent_choices(
     )
     if search:
         query = query.where(func.lower(Client.name).contains(search.lower(), autoescape=True))
-    rows = session.execute(query.order_by(Client.name).limit(limit + 1)).all()
-    agents = [
-        AgentChoice(encode_id(Prefix.AGENT, row.principal_id), row.name) for row in rows[:limit]
-    ]
-    return AgentChoices(agents, more=len(rows) > limit)
-
-
-def _count_logins(session: Session, principal_id: bytes) -> tuple[int, datetime | None]:
-    row = session.execute(
-        select(func.count(), func.max(Login.refreshed_at))
-        .select_from(Login)
-        .join(Login.credential)
-        .where(
-            Login.principal_id == principal_id,
-            Credential.revoked_at.is_(None),
-            Login.expires_at > database_now(session),
-        )
-    ).one()
-    return row[0], row[1]
+    agents = session.scalars(query.order_by(Client.name).limit(limit + 1)).all()
+    return AgentChoices(agents[:limit], more=len(agents) > limit)

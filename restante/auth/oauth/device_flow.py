@@ -20,14 +20,13 @@ from restante.audit.entries import Action, AuditContext
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.device_approval import get_user_codes
 from restante.auth.oauth.refresh_tokens import (
-    ApprovedDevice,
     LoginGrant,
     create_family,
     recover_new_login,
 )
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.accounts import Client, PrincipalKind
-from restante.models.auth import GRANTED, AuthorizationCode, DeviceAuthorization
+from restante.models.auth import AuthorizationCode, DeviceAuthorization, Login
 from restante.models.types import not_null
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope
 from restante.permissions.token_scopes import InvalidScope, check_scope_count, split_scopes
@@ -132,9 +131,7 @@ def poll_device_login(
     The caller must commit in either case, because the time of the poll is recorded.
     """
     is_this_device = DeviceAuthorization.device_code_hash == hash_secret(device_code)
-    row = session.scalars(
-        select(DeviceAuthorization).where(is_this_device).with_for_update()
-    ).one_or_none()
+    row = session.scalar(select(DeviceAuthorization).where(is_this_device).with_for_update())
     now = database_now(session)
     may_be_spent = row.status == "spent" if row else device_code.startswith(_PREFIX)  # Or pruned.
     if may_be_spent and (repeated := recover_new_login(session, derived_tokens, client)):
@@ -158,29 +155,25 @@ def poll_device_login(
         row.polled_at = now
         session.flush()
         return DevicePollError.PENDING
-    redeemed = change_rows(
-        session,
-        update(DeviceAuthorization)
-        .where(is_this_device, DeviceAuthorization.status == "approved")
-        .values(status="spent"),
-    )
+    approved = update(DeviceAuthorization).where(is_this_device).filter_by(status="approved")
+    redeemed = change_rows(session, approved.values(status="spent"))
     scopes = load_remaining_scopes(session, row)
     agent = encode_id(Prefix.AGENT, not_null(row.principal_id))
     if not redeemed or not scopes:
         return _refuse_code(session, agent, NO_SCOPES_LEFT, audit)
-    login = ApprovedDevice(
+    login = Login(
         principal_id=not_null(row.principal_id),
         tenant_id=not_null(row.tenant_id),
         client=client,
-        scopes=scopes,
-        follows_grants=row.granted_scopes == GRANTED,
+        scopes=row.granted_scopes,
         approved_by=row.decided_by,
         host=row.host,
         user_agent=row.user_agent,
         address=row.address,
     )
     record(session, row.tenant_id, audit, Action.TOKEN_ISSUE, agent, reason="device")
-    return create_family(session, login, now=now, first_token=next(iter(derived_tokens), None))
+    first_token = next(iter(derived_tokens), None)
+    return create_family(session, login, scopes, now=now, first_token=first_token)
 
 
 def _refuse_code(session: Session, client: str, why: str, audit: AuditContext) -> DevicePollError:
@@ -230,8 +223,5 @@ def validate_login_scopes(requested_scope: str | None) -> str | None:
 
 def sanitize_text(text: str | None, max_length: int) -> str | None:
     """Return a client's text with spaces for unprintable characters, or None if nothing is left."""
-    if text is None:
-        return None
-    return (
-        "".join(char if char.isprintable() else " " for char in text)[:max_length].strip() or None
-    )
+    printable = "".join(char if char.isprintable() else " " for char in text or "")
+    return printable[:max_length].strip() or None

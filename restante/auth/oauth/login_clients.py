@@ -175,13 +175,8 @@ def _evict_excess(session: Session, pool: ColumnElement[bool]) -> None:
     ).all()
     if (excess := sum(count for _, count in counts) - MAX_UNUSED_CLIENTS) > 0:
         is_busiest = OAuthClient.network == counts[0].network
-        query = (
-            select(OAuthClient.row_id)
-            .where(is_busiest)
-            .order_by(OAuthClient.expires_at)
-            .limit(excess)
-        )
-        oldest = session.scalars(query).all()
+        query = select(OAuthClient.row_id).where(is_busiest).order_by(OAuthClient.expires_at)
+        oldest = session.scalars(query.limit(excess)).all()
         session.execute(delete(OAuthClient).where(is_busiest, OAuthClient.row_id.in_(oldest)))
 
 

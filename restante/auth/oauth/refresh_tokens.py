@@ -15,6 +15,7 @@ import hmac
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import partial
 
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session, joinedload
@@ -53,23 +54,6 @@ _PREFIX = "rstr_"
 
 
 @dataclass(frozen=True, slots=True)
-class ApprovedDevice:
-    """A device login or browser login that a member has approved."""
-
-    principal_id: bytes
-    tenant_id: bytes
-    client: str
-    scopes: Collection[Scope]
-    approved_by: bytes | None = None
-    host: str | None = None
-    user_agent: str | None = None
-    address: str | None = None
-    audience: Audience = Audience.API
-    description: str | None = None
-    follows_grants: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class LoginGrant:
     """A login with its newest refresh token."""
 
@@ -98,50 +82,28 @@ class RefreshTokens:
 
 
 def create_family(
-    session: Session, login: ApprovedDevice, *, now: datetime, first_token: str | None = None
+    session: Session,
+    login: Login,
+    scopes: Collection[Scope],
+    *,
+    now: datetime,
+    description: str | None = None,
+    first_token: str | None = None,
 ) -> LoginGrant:
-    """Create a token family, and return it with its first refresh token, by default a random one."""
-    family_id = add_credential(
-        session, login.principal_id, DEVICE, description=login.description
-    ).id
-    session.add(
-        Login(
-            family_id=family_id,
-            principal_id=login.principal_id,
-            tenant_id=login.tenant_id,
-            client=login.client,
-            audience=login.audience,
-            scopes=GRANTED if login.follows_grants else " ".join(sorted(map(str, login.scopes))),
-            approved_by=login.approved_by,
-            host=login.host,
-            user_agent=login.user_agent,
-            address=login.address,
-            created_at=now,
-            refreshed_at=now,
-            expires_at=now + FAMILY_LIFETIME,
-        )
-    )
+    """Store an approved login, and return it with its first refresh token, by default a random one.
+
+    The login gets `scopes` as its fixed scopes, unless it already has `GRANTED`.
+    """
+    credential = add_credential(session, login.principal_id, DEVICE, description=description)
+    login.family_id, login.expires_at = credential.id, now + FAMILY_LIFETIME
+    login.created_at = login.refreshed_at = now
+    if login.scopes != GRANTED:
+        login.scopes = " ".join(sorted(map(str, scopes)))
+    session.add(login)
     session.flush()
     first_token = first_token or new_secret(_PREFIX)
-    session.add(
-        RefreshToken(
-            token_hash=hash_secret(first_token),
-            family_id=family_id,
-            created_at=now,
-            expires_at=now + FAMILY_LIFETIME,
-        )
-    )
-    session.flush()
-    scopes = frozenset(login.scopes)
-    return LoginGrant(
-        login.principal_id,
-        login.tenant_id,
-        family_id,
-        scopes,
-        first_token,
-        login.audience,
-        login.follows_grants,
-    )
+    _add_token(session, login, first_token, now)
+    return _build_grant(login, frozenset(scopes), first_token, follows=login.scopes == GRANTED)
 
 
 def recover_new_login(
@@ -156,10 +118,7 @@ def recover_new_login(
     scopes = _resolve_scopes(session, family, None)
     if family.client != client or family.agent.status != "active" or not scopes:
         return None
-    audience, follows = family.audience, family.scopes == GRANTED
-    return LoginGrant(
-        family.principal_id, family.tenant_id, family.family_id, scopes, token, audience, follows
-    )
+    return _build_grant(family, scopes, token, follows=family.scopes == GRANTED)
 
 
 def extend_family(session: Session, family_id: bytes) -> bool:
@@ -172,18 +131,21 @@ def extend_family(session: Session, family_id: bytes) -> bool:
     session.flush()
     # Used tokens are kept to detect a copy, but must not pile up over many extensions.
     is_recent = used_at.is_(None) | (used_at > family.refreshed_at - FAMILY_LIFETIME)
-    session.execute(
-        update(RefreshToken)
-        .filter_by(family_id=family_id)
-        .where(is_recent)
-        .values(expires_at=family.expires_at)
-    )
+    recent = update(RefreshToken).where(RefreshToken.family_id == family_id, is_recent)
+    session.execute(recent.values(expires_at=family.expires_at))
     return True
 
 
 def set_lost_at(session: Session, family_id: bytes | None, lost_at: datetime | None) -> None:
     """Report under "Needs attention" that a device has lost its login. None ends the report."""
     session.execute(update(Login).filter_by(family_id=family_id).values(lost_at=lost_at))
+
+
+def _build_grant(
+    login: Login, scopes: frozenset[Scope], token: str, *, follows: bool
+) -> LoginGrant:
+    ids = login.principal_id, login.tenant_id, login.family_id
+    return LoginGrant(*ids, scopes, token, login.audience, follows)
 
 
 def _has_ended(family: Login, now: datetime) -> bool:
@@ -234,10 +196,9 @@ def rotate_refresh_token(
     used_at = session.scalars(query).one()
     now = database_now(session)
     target = family.agent_id
+    record_denial = partial(record_token_denial, session, target, audit=audit)
     if _has_ended(family, now):
-        record_token_denial(
-            session, target, "the refresh token's login has expired or was revoked", audit=audit
-        )
+        record_denial("the refresh token's login has expired or was revoked")
         return None
     children = tokens.derive_children(presented, retry_key)
     child: str | None = children[0]
@@ -248,25 +209,17 @@ def rotate_refresh_token(
     if family.client != client or child is None:
         mark_revoked(session, Credential.credential_id == family.family_id, now)
         set_lost_at(session, family.family_id, now)
-        reason = (
-            "the refresh token was issued to another client"
-            if family.client != client
-            else "the refresh token was already used"
-        )
+        problem = "issued to another client" if family.client != client else "already used"
+        reason = f"the refresh token was {problem}"
         record_refusal(
             session, family.tenant_id, audit, Action.REFRESH_REUSE, target, reason=reason
         )
         return None
-    audience = family.audience
-    check_login_audience(requested_audience, audience)
+    check_login_audience(requested_audience, family.audience)
     is_active = family.agent.status == "active"
     scopes = _resolve_scopes(session, family, requested_scope) if is_active else frozenset()
-    if (
-        not scopes
-        and is_active
-        and requested_scope is not None
-        and _resolve_scopes(session, family, None)
-    ):
+    is_narrowed = is_active and requested_scope is not None
+    if not scopes and is_narrowed and _resolve_scopes(session, family, None):
         raise InvalidScope(
             "None of the requested scopes is still granted. Omit the scope parameter to get the "
             "login's remaining scopes."
@@ -274,23 +227,17 @@ def rotate_refresh_token(
     follows = is_active and family.scopes == GRANTED and not requested_scope
     if not scopes and not follows:
         reason = "its scopes are no longer granted" if is_active else "the agent is not active"
-        record_token_denial(
-            session, target, f"the refresh token is invalid ({reason})", audit=audit
-        )
+        record_denial(f"the refresh token is invalid ({reason})")
         if family.agent.status == "disabled":
             raise AgentDisabled
         set_lost_at(session, family.family_id, now)  # The device deletes a rejected token.
         return None
-    if used_at is None and not _replace_token(
-        session, presented_hash, child, family=family, now=now
-    ):
+    if used_at is None and not _replace_token(session, presented_hash, child, family, now):
         return None
     if used_at is not None and now - used_at > BROWSER_REUSE_GRACE:
         reason = "a refresh was repeated late, after a lost response or by a copy of the login"
         record(session, family.tenant_id, audit, Action.REFRESH_REPEAT, target, reason=reason)
-    return LoginGrant(
-        family.principal_id, family.tenant_id, family.family_id, scopes, child, audience, follows
-    )
+    return _build_grant(family, scopes, child, follows=follows)
 
 
 def _lock_family(session: Session, token_hash: bytes) -> Login | None:
@@ -341,27 +288,27 @@ def _resolve_scopes(
     return current & parse_scopes(texts) if texts else current
 
 
-def _replace_token(
-    session: Session, token_hash: bytes, child: str, *, family: Login, now: datetime
-) -> bool:
-    result = change_rows(
-        session,
-        update(RefreshToken)
-        .filter_by(token_hash=token_hash, used_at=None)
-        .values(used_at=now, child_hash=hash_secret(child)),
+def _add_token(
+    session: Session, family: Login, token: str, now: datetime, parent_hash: bytes | None = None
+) -> None:
+    stored = RefreshToken(
+        token_hash=hash_secret(token),
+        family_id=family.family_id,
+        parent_hash=parent_hash,
+        created_at=now,
+        expires_at=family.expires_at,
     )
-    if not result:
-        return False
-    session.add(
-        RefreshToken(
-            token_hash=hash_secret(child),
-            family_id=family.family_id,
-            parent_hash=token_hash,
-            created_at=now,
-            expires_at=family.expires_at,
-        )
-    )
+    session.add(stored)
     session.flush()
+
+
+def _replace_token(
+    session: Session, token_hash: bytes, child: str, family: Login, now: datetime
+) -> bool:
+    unused = update(RefreshToken).filter_by(token_hash=token_hash, used_at=None)
+    if not change_rows(session, unused.values(used_at=now, child_hash=hash_secret(child))):
+        return False
+    _add_token(session, family, child, now, parent_hash=token_hash)
     family.refreshed_at, family.lost_at = now, None
     session.flush()
     return True
@@ -374,12 +321,8 @@ FAMILY_RETENTION = timedelta(days=90)
 def prune_families(session: Session) -> int:
     """Delete a batch of families that expired over 90 days ago, and return how many."""
     cutoff = database_now(session) - FAMILY_RETENTION
-    expired_ids = session.scalars(
-        select(Login.family_id)
-        .where(Login.expires_at < cutoff)
-        .order_by(Login.expires_at)
-        .limit(BATCH_SIZE)
-    ).all()
+    expired = select(Login.family_id).where(Login.expires_at < cutoff)
+    expired_ids = session.scalars(expired.order_by(Login.expires_at).limit(BATCH_SIZE)).all()
     if expired_ids:
         session.execute(delete(SigningKey).where(SigningKey.credential_id.in_(expired_ids)))
         delete_credentials(session, expired_ids)

@@ -151,20 +151,10 @@ def revoke(
 
 def _revoke_access_token(session: Session, claims: Claims) -> bool:
     """Revoke one access token, and return False if it was already revoked."""
-    existing = session.execute(
-        select(RevokedToken.token_id).filter_by(
-            principal_id=claims.principal_id, token_id=claims.token_id
-        )
-    )
-    if existing.first() is not None:
+    key = {"principal_id": claims.principal_id, "token_id": claims.token_id}
+    if session.scalar(select(RevokedToken.token_id).filter_by(**key)) is not None:
         return False
     expires_at = from_unix_time(claims.expires_at)
     with retry_on_duplicate():
-        session.execute(
-            insert(RevokedToken).values(
-                principal_id=claims.principal_id,
-                token_id=claims.token_id,
-                expires_at=expires_at,
-            )
-        )
+        session.execute(insert(RevokedToken).values(**key, expires_at=expires_at))
     return True

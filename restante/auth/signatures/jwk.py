@@ -207,11 +207,8 @@ def _parse_ed25519(raw: bytes) -> ed25519.Ed25519PublicKey:
     y = int.from_bytes(raw, "little") & (2**255 - 1)
     # The point is on the curve only if x² is a square (RFC 8032, section 5.1.3).
     numerator, denominator = y * y - 1, _ED25519_D * y * y + 1
-    if (
-        y >= _ED25519_PRIME
-        or pow(numerator * denominator, (_ED25519_PRIME - 1) // 2, _ED25519_PRIME)
-        == _ED25519_PRIME - 1
-    ):
+    legendre_symbol = pow(numerator * denominator, (_ED25519_PRIME - 1) // 2, _ED25519_PRIME)
+    if y >= _ED25519_PRIME or legendre_symbol == _ED25519_PRIME - 1:
         raise InvalidPublicKey("is not a point on the Ed25519 curve")
     if y in _ED25519_SMALL_ORDER:
         raise InvalidPublicKey(

@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Select, or_, select, update
+from sqlalchemy import ColumnElement, Select, or_, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.names import find_client_tenant_id
@@ -151,20 +151,12 @@ def revoke_key(
     session: Session, principal_id: bytes, *, key_id: bytes, audit: AuditContext = IN_PROCESS
 ) -> datetime:
     """Revoke a key and return when it was first revoked. Raises NotFound if it is not the agent's."""
-    conditions = (
-        SigningKey.key_id == key_id,
-        SigningKey.principal_id == principal_id,
-    )
-    result = change_rows(
-        session,
-        update(SigningKey)
-        .where(*conditions, SigningKey.revoked_at.is_(None))
-        .values(revoked_at=database_now(session)),
-    )
+    conditions = SigningKey.key_id == key_id, SigningKey.principal_id == principal_id
+    was_live = _mark_revoked(session, *conditions)
     revoked_at: datetime | None = session.scalar(select(SigningKey.revoked_at).where(*conditions))
     if revoked_at is None:
         raise NotFound
-    if result:
+    if was_live:
         tenant_id = find_client_tenant_id(session, principal_id)
         record(session, tenant_id, audit, Action.SIGNING_KEY_REVOKE, encode_id(Prefix.KEY, key_id))
     return revoked_at
@@ -172,8 +164,12 @@ def revoke_key(
 
 def revoke_all_keys(session: Session, principal_id: bytes) -> None:
     """Revoke the keys of a removed client, so that they are pruned."""
-    is_live = SigningKey.principal_id == principal_id, SigningKey.revoked_at.is_(None)
-    session.execute(update(SigningKey).where(*is_live).values(revoked_at=database_now(session)))
+    _mark_revoked(session, SigningKey.principal_id == principal_id)
+
+
+def _mark_revoked(session: Session, *conditions: ColumnElement[bool]) -> int:
+    statement = update(SigningKey).where(*conditions, SigningKey.revoked_at.is_(None))
+    return change_rows(session, statement.values(revoked_at=database_now(session)))
 
 
 def _save_key(session: Session, key: SigningKey, audit: AuditContext) -> SigningKey:

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.auth.signatures import base as signature_base
 from restante.auth.signatures import errors
+from restante.auth.signatures.base import ParsedSignature, RawRequest
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.ids import Prefix, decode_id
 from restante.models.auth import SignatureNonce
@@ -77,9 +78,7 @@ def required_components(*, has_query: bool) -> tuple[str, ...]:
     return REQUIRED_WITH_QUERY if has_query else REQUIRED_COMPONENTS
 
 
-def check_coverage(
-    signature: signature_base.ParsedSignature, message: signature_base.RawRequest
-) -> None:
+def check_coverage(signature: ParsedSignature, message: RawRequest) -> None:
     """Raise SignatureComponentMissing if the signature omits a required component."""
     covered = {c.name for c in signature.components if not c.parameters}
     for name in required_components(has_query=message.has_query):
@@ -90,7 +89,7 @@ def check_coverage(
             )
 
 
-def check_parameters(signature: signature_base.ParsedSignature, now: float) -> SignatureParameters:
+def check_parameters(signature: ParsedSignature, now: float) -> SignatureParameters:
     """Validate the parameters at Unix time `now`. Raises a SignatureError subclass."""
     given = signature.parameters
     for name in REQUIRED_PARAMETERS:
@@ -146,11 +145,7 @@ FindKey = Callable[[str], VerifyingKey | None]
 
 
 def verify(
-    message: signature_base.RawRequest,
-    *,
-    now: float,
-    find_key: FindKey,
-    read_content: Callable[[], bytes],
+    message: RawRequest, *, now: float, find_key: FindKey, read_content: Callable[[], bytes]
 ) -> SignatureParameters:
     """Verify a signed request and return the parameters of its signature. Pass them to `store_nonces`.
 

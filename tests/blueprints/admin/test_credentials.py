@@ -6,6 +6,7 @@ import json
 from base64 import b64encode, urlsafe_b64encode
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,8 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from joserfc.jwk import OKPKey
 
 from restante.auth.oauth.assertions import ASSERTION_TYPE
-from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, ApprovedDevice, create_family
+from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, create_family
 from restante.ids import Prefix, decode_id, encode_id, new_id
+from restante.models.auth import Login
 from restante.storage.clock import database_now
 from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -220,9 +222,11 @@ def test_device_login_is_listed_and_can_be_revoked(
     world: World, admin: Caller, alice: Caller
 ) -> None:
     raw, tenant_id = decode_id(Prefix.AGENT, alice.id) or b"", world.tenants["acme"]
-    login = ApprovedDevice(raw, tenant_id, "restante-agent", (), host="laptop")
+    login = partial(
+        Login, principal_id=raw, tenant_id=tenant_id, client="restante-agent", host="laptop"
+    )
     database = world.state.database
-    family = database.run(lambda s: create_family(s, login, now=database_now(s))).family_id
+    family = database.run(lambda s: create_family(s, login(), (), now=database_now(s))).family_id
     path = f"admin/agents/{alice.id}/credentials"
     shown = list_credentials(admin, path)[1]
     assert (shown["type"], shown["host"]) == ("device", "laptop")
@@ -231,7 +235,7 @@ def test_device_login_is_listed_and_can_be_revoked(
     assert ended.status_code == 200
     assert len(list_credentials(admin, path)) == 1
     # An expired login is not listed either.
-    database.run(lambda s: create_family(s, login, now=database_now(s) - FAMILY_LIFETIME))
+    database.run(lambda s: create_family(s, login(), (), now=database_now(s) - FAMILY_LIFETIME))
     assert len(list_credentials(admin, path)) == 1
 
 

@@ -9,7 +9,7 @@ from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.auth.oauth.refresh_tokens import create_family
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.accounts import Client
 from restante.models.auth import Audience, Credential, Login
@@ -39,8 +39,14 @@ def add_login(
     def work(session: Session) -> bytes:
         agent_id, now = not_null(decode_id(Prefix.AGENT, agent.id)), database_now(session)
         tenant_id = world.tenants[tenant]
-        login = ApprovedDevice(agent_id, tenant_id, "client", (), host=host, audience=audience)
-        family_id = create_family(session, login, now=now - timedelta(days=age_days)).family_id
+        login = Login(
+            principal_id=agent_id,
+            tenant_id=tenant_id,
+            client="client",
+            host=host,
+            audience=audience,
+        )
+        family_id = create_family(session, login, (), now=now - timedelta(days=age_days)).family_id
         statement = update(Login).filter_by(family_id=family_id)
         session.execute(statement.values(refreshed_at=now - timedelta(days=idle_days)))
         return family_id

@@ -17,13 +17,14 @@ from restante.callbacks.callbacks import CallbackTransition, lock_callback
 from restante.callbacks.challenger import Challenger
 from restante.callbacks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, check_callback_url
 from restante.callbacks.relay import Relay
-from restante.callbacks.scheduler import Capacity, DeliveryPermissions
+from restante.callbacks.scheduler import Capacity
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.egress.policy import Policy
 from restante.models.auth import KeyPurpose
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackMode
 from restante.models.members import Role
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox
@@ -60,7 +61,7 @@ class Hooks:
 
     def active(
         self,
-        inbox: AgentInbox | DeliveryPermissions,
+        inbox: AgentInbox | Principal,
         *,
         mode: CallbackMode = CallbackMode.DELIVER,
         projects: Iterable[str] | None = None,
@@ -75,7 +76,8 @@ class Hooks:
             None if projects is None else tuple(projects),
             max_in_flight,
         )
-        made, _ = self.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)
+        agent = inbox if isinstance(inbox, Principal) else inbox.agent
+        made, _ = self.challenger.register(agent, wanted, secret=SECRET, audit=IN_PROCESS)
         self.receiver.answering = answering
         self.receiver.requests.clear()
         return self.decide(made, CallbackTransition.APPROVE)
