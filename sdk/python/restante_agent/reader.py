@@ -113,9 +113,8 @@ class Reader:
             if not page.events and not page.has_more:
                 if not follow:
                     return
-                if (
-                    page.claimable
-                ):  # The server does not hold a long poll while events are claimable.
+                # The server does not hold a long poll while events are claimable.
+                if page.claimable:
                     self._sleep((page.next_poll_ms or 1000) / 1000 * self._random.uniform(1.0, 1.2))
 
     def close(self) -> None:

@@ -226,11 +226,8 @@ class _KeyCache:
             for max_age in (_KEY_CACHE_SECONDS, _KEY_REFETCH_SECONDS):
                 self._refresh(max_age)
                 for jwk in self._jwks.get("keys", ()):
-                    if (jwk.get("kid"), jwk.get("kty"), jwk.get("crv")) == (
-                        key_id,
-                        "OKP",
-                        "Ed25519",
-                    ):
+                    is_ed25519 = (jwk.get("kty"), jwk.get("crv")) == ("OKP", "Ed25519")
+                    if is_ed25519 and jwk.get("kid") == key_id:
                         padded = jwk["x"] + "=" * (-len(jwk["x"]) % 4)
                         return Ed25519PublicKey.from_public_bytes(base64.urlsafe_b64decode(padded))
         raise VerificationError("The signing key is unknown. Fetch /oauth/jwks.json again.")

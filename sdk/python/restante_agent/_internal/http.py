@@ -82,7 +82,7 @@ class Request:
     probe: Request | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Response:
     """A complete HTTP response. Header names are lower case, and times are monotonic seconds."""
 

@@ -249,7 +249,7 @@ def _poll_for_tokens(
         reply = yield build_form_post(endpoints.token, fields, read_seconds=_TIMEOUT_SECONDS)
         if isinstance(reply, Response) and reply.is_json_success:
             return reply
-        error = _get_error(reply)
+        error = parse_oauth_error(reply)
         pause = interval = _next_poll_interval(error, interval)
         if not isinstance(error, OAuthError):
             log.warning("Still waiting for approval. The last request failed: %s", error)
@@ -308,9 +308,8 @@ class LoginCredentials:
         remaining = stored.expires_at - self.wall()
         if not stored.access_token or stored.access_token == rejected:
             return None
-        if (
-            not 0 < remaining <= stored.life_seconds + 1.0
-        ):  # More means that the clock was set back.
+        # More means that the clock was set back.
+        if not 0 < remaining <= stored.life_seconds + 1.0:
             return None
         now = self.monotonic()
         token = Token(stored.access_token, now + remaining, stored.scope, stored.life_seconds)
@@ -369,7 +368,7 @@ def _try_refresh(
     if isinstance(reply, Response) and reply.is_json_success:
         store.write(_parse_tokens(reply, stored, now=login.wall()))
         return parse_token(reply)
-    error = _get_error(reply)
+    error = parse_oauth_error(reply)
     is_temporary = isinstance(reply, Response) and "retry-after" in reply.headers
     if isinstance(error, OAuthError) and error.error == "invalid_grant" and not is_temporary:
         current = store.read()
@@ -425,13 +424,9 @@ def _read_subject(access_token: str) -> str:
         raise UnexpectedResponse("The access token has no subject.") from error
 
 
-def _get_error(reply: Reply) -> RestanteError:
-    return parse_oauth_error(reply) if isinstance(reply, Response) else get_connection_error(reply)
-
-
 def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
     if not isinstance(reply, Response) or not reply.is_json_success:
-        raise _get_error(reply)
+        raise parse_oauth_error(reply)
     with suppress(ValueError):
         if reply.status == 200:
             return dict(_json.loads(reply.content))

@@ -120,14 +120,10 @@ class SigningState:
 
     def get_signer(self, now: float, rejected: str | None) -> Signer | None:
         """Return a signer, or None if the key is missing, due for rotation or has the ID `rejected`."""
-        if self.own_key is not None:
-            return Signer(self.own_key, int(now + self.clock_offset), self.clock_offset)
-        key = self.issued_key
-        if key is None or key.key_id == rejected or now >= key.renew_at:
-            return None
-        return Signer(
-            SigningKey(key.key_id, key.sign), int(now + self.clock_offset), self.clock_offset
-        )
+        key, issued = self.own_key, self.issued_key
+        if key is None and issued and issued.key_id != rejected and now < issued.renew_at:
+            key = SigningKey(issued.key_id, issued.sign)
+        return None if key is None else Signer(key, int(now + self.clock_offset), self.clock_offset)
 
     def adopt_key(self, key: IssuedKey | None, now: float, rejected: str | None) -> Signer | None:
         """Switch to a key from another process if it is usable, then act like `get_signer`."""

@@ -258,9 +258,8 @@ def _read_login_file(path: Path) -> dict[str, Any] | None:
 
 
 def _read_ended_file(path: Path) -> dict[str, Any] | None:
-    with suppress(
-        ConfigurationError, OSError, ValueError, KeyError, TypeError
-    ):  # It is only a note.
+    # It is only a note.
+    with suppress(ConfigurationError, OSError, ValueError, KeyError, TypeError):
         document: dict[str, Any] = json.loads(read_private(path) or b"")
         if isinstance(document["base_url"], str) and isinstance(document["agent_id"], str):
             return document

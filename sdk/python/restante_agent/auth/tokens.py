@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
 
 from restante_agent import _json
-from restante_agent._internal.http import Response, Send
+from restante_agent._internal.http import Reply, Response, Send, get_connection_error
 from restante_agent.errors import (
     InvalidClient,
     InvalidScope,
@@ -102,20 +102,17 @@ def build_form_post(
     }
     if authorization is not None:
         headers["authorization"] = authorization
-    return Send(
-        method="POST",
-        url=url,
-        headers=headers,
-        content=urlencode(fields, errors="replace").encode(),
-        read_seconds=read_seconds,
-    )
+    content = urlencode(fields, errors="replace").encode()
+    return Send(method="POST", url=url, headers=headers, content=content, read_seconds=read_seconds)
 
 
-def parse_oauth_error(response: Response) -> RestanteError:
+def parse_oauth_error(response: Reply) -> RestanteError:
     """Return the error for an unsuccessful response of an OAuth endpoint (RFC 6749 section 5.2).
 
     A gateway's JSON, such as ``{"error": "Forbidden"}``, is not an OAuth error.
     """
+    if not isinstance(response, Response):
+        return get_connection_error(response)
     try:
         body = _json.loads(response.content)
         code, text = str(body["error"]), str(body.get("error_description") or "")

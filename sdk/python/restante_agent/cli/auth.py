@@ -66,10 +66,8 @@ def login(connection: Connection, scopes: tuple[str, ...], *, no_keychain: bool)
         if codes.verification_uri_complete:
             lines.append(f"or to open              {codes.verification_uri_complete}")
         minutes = codes.expires_in_seconds / 60
-        for line in (
-            *lines,
-            f"Waiting up to {minutes:.0f} min for approval. Press Ctrl-C to cancel.",
-        ):
+        lines.append(f"Waiting up to {minutes:.0f} min for approval. Press Ctrl-C to cancel.")
+        for line in lines:
             print_text(line, stderr=connection.as_json)
 
     exchange = log_in(
@@ -160,10 +158,8 @@ def logout(connection: Connection, *, local: bool) -> None:
     text = f"Logged out {account}."
     if local and existed:
         text = f"Deleted the login of {account}. Its tokens stay valid until they expire."
-    connection.print_result(
-        {"url": store.base_url, "agent_id": store.agent_id, "revoked": existed and not local},
-        text,
-    )
+    result = {"url": store.base_url, "agent_id": store.agent_id, "revoked": existed and not local}
+    connection.print_result(result, text)
 
 
 @click.command()

@@ -210,13 +210,7 @@ def listen(
             environ = writable.prepare_command("--on-result", results.on_result, environ)
             options["prefetch"] = False  # Skipped events must not make the model seem fast.
         if only_if is not None:
-            handler = EventFilter(
-                only_if,
-                handler,
-                environ=filter_environ,
-                delay_seconds=delay_seconds,
-                timeout_seconds=timeout_seconds,
-            )
+            handler = EventFilter(only_if, handler, filter_environ, delay_seconds, timeout_seconds)
         if results.on_result or results.confirm:
             handler = delivering = results.build_handler(
                 handler,

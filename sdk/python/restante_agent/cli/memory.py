@@ -48,13 +48,9 @@ def get_key(connection: Connection, key: str, project: str) -> None:
 @json_argument("value", json_value)
 @project_option
 @if_version_option
-def put_key(
-    connection: Connection, key: str, value: Any, project: str, if_version: int | None
-) -> None:
+def put_key(connection: Connection, **options: Any) -> None:
     """Set KEY to VALUE (any JSON value, @file, or - for stdin)."""
-    _print_version(
-        connection, connection.client.memory.put(project, key, value, if_version=if_version)
-    )
+    _print_version(connection, connection.client.memory.put(**options))
 
 
 @memory.command("rm")

@@ -194,6 +194,7 @@ def check(
 )
 @option_with_default(
     "--poll-interval",
+    "poll_seconds",
     type=_Range(0.01, 3600),
     default=0.2,
     metavar="SECONDS",
@@ -218,9 +219,8 @@ def relay(
     database_url: str,
     until_empty: bool,
     timeout: float | None,
-    poll_interval: float,
     retention_days: float,
-    max_attempts: int,
+    **options: Any,
 ) -> None:
     """Publish the outbox's rows, and mark them as sent.
 
@@ -235,13 +235,7 @@ def relay(
     with _open_database(database_url) as database, connection.open_client() as client:
         from restante_agent.outbox.relay import Relay
 
-        worker = Relay(
-            client,
-            database,
-            poll_seconds=poll_interval,
-            retention_seconds=retention_days * 86400,
-            max_attempts=max_attempts,
-        )
+        worker = Relay(client, database, retention_seconds=retention_days * 86400, **options)
         with _stop_on_signal(worker.stop), _stop_after(timeout, worker.stop) as timed_out:
             worker.run(until_empty=until_empty)
     sent, poison = worker.totals["sent"], worker.totals["poison"]

@@ -29,8 +29,8 @@ class CommandHandler:
     environ: Mapping[str, str]
     delay_seconds: float
     timeout_seconds: float
-    fenced: bool
-    wait_socket: WaitSocket
+    fenced: bool = False
+    wait_socket: WaitSocket = field(default_factory=WaitSocket)
     added_fields: Mapping[str, object] = field(default_factory=dict, kw_only=True)
     secrets: Sequence[str] = field(default=(), kw_only=True)
 
@@ -78,9 +78,8 @@ class CommandHandler:
             raise Outage(message or _describe_exit(code))
         try:
             check_command(self.argv)
-        except (
-            ConfigurationError
-        ) as error:  # An update has removed a program that every event needs.
+        except ConfigurationError as error:
+            # An update has removed a program that every event needs.
             raise Outage(str(error)) from error
         return AttemptFailed(name, message or _describe_exit(code), trace=trace)
 

@@ -12,7 +12,6 @@ from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler
 from restante_agent.listener.processes import parse_command
-from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types import FailureOutcome, RunReport
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
@@ -36,21 +35,14 @@ class EventFilter:
         self,
         command: str,
         handler: Callable[[WorkerDelivery], Action],
-        *,
         environ: Mapping[str, str],
         delay_seconds: float,
         timeout_seconds: float | None,
     ) -> None:
         argv = parse_command(command, "--only-if")
         check_command(argv, "--only-if")
-        self._test = _TestCommand(
-            argv,
-            environ,
-            delay_seconds,
-            timeout_seconds or DEFAULT_TIMEOUT_SECONDS,
-            fenced=False,
-            wait_socket=WaitSocket(),
-        )
+        seconds = timeout_seconds or DEFAULT_TIMEOUT_SECONDS
+        self._test = _TestCommand(argv, environ, delay_seconds, seconds)
         self._handler = handler
 
     def __call__(self, delivery: WorkerDelivery) -> Action:

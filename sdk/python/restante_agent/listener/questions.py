@@ -212,12 +212,11 @@ class EventQuestions:
         earlier = self._store.get(self._key)
         is_recent = time.time() - earlier.get("asked_at", 0) < REUSE_SECONDS
         if earlier.get("call") == call and is_recent:
+            fetch = partial(
+                self._client.receipts.get, earlier["question_id"], project=self._project
+            )
             with suppress(NotFound):
-                receipt = self._retry(
-                    partial(
-                        self._client.receipts.get, earlier["question_id"], project=self._project
-                    )
-                )
+                receipt = self._retry(fetch)
                 if receipt.status in ("pending", "completed"):
                     return receipt.event_id
         question = replace(self._question, payload=payload, idempotency_key=generate_key())

@@ -128,9 +128,8 @@ class LeaseKeeper:
             if lease := self._leases.get(event_id):
                 lease.used_at = self._awake_time.read()
         for event_id, generation in map(_parse_handle, report.get("ended", ())):
-            if (
-                lease := self._leases.get(event_id)
-            ) and lease.first_generation <= generation <= lease.generation:
+            lease = self._leases.get(event_id)
+            if lease and lease.first_generation <= generation <= lease.generation:
                 del self._leases[event_id]
 
     async def resume_expired(self, refused: Sequence[str] = ()) -> None:
@@ -171,9 +170,8 @@ class LeaseKeeper:
             except RestanteError as error:
                 self._awake_time.is_paused = True  # The model cannot use a lease either.
                 log.warning("Cannot renew or release leases error=%s", error)
-                retry_at = elapsed_seconds() + min(
-                    self._lease_seconds * RETRY_FRACTION, MAX_RETRY_SECONDS
-                )
+                delay = min(self._lease_seconds * RETRY_FRACTION, MAX_RETRY_SECONDS)
+                retry_at = elapsed_seconds() + delay
 
     def _release_idle(self) -> None:
         idle_since = self._awake_time.read() - self._idle_seconds

@@ -50,11 +50,9 @@ class SavedCatalog:
         proxy can announce new tools without a subscription.
         """
         if method == "initialize":
-            version = params.get("protocolVersion")
+            asked = params.get("protocolVersion")
             return {
-                "protocolVersion": version
-                if version in HANDSHAKE_VERSIONS
-                else HANDSHAKE_VERSIONS[0],
+                "protocolVersion": asked if asked in HANDSHAKE_VERSIONS else HANDSHAKE_VERSIONS[0],
                 "capabilities": {"tools": {"listChanged": True}},
                 "serverInfo": {"name": "restante", "version": __version__},
                 "instructions": self._fields.get("instructions", _NO_INSTRUCTIONS),

@@ -52,12 +52,7 @@ class Watchdog:
     """The proxy's handle on its watchdog process, which logs to `watchdog.log` in `directory`."""
 
     def __init__(
-        self,
-        connection: ConnectionSettings,
-        directory: Path,
-        *,
-        scope: str | None,
-        lease_seconds: int,
+        self, connection: ConnectionSettings, directory: Path, scope: str | None, lease_seconds: int
     ) -> None:
         self._connection, self._directory = connection, directory
         self._scope, self._lease_seconds = scope, lease_seconds
@@ -149,9 +144,8 @@ def main() -> None:
     options, consumer, scope, lease_seconds = json.loads(sys.stdin.buffer.readline())
     for name in ("secret_file", "state_dir"):
         options[name] = options[name] and Path(options[name])
-    with ConnectionSettings(**options).open_client(
-        scope=scope, max_retries=0, timeout=5.0
-    ) as client:
+    connection = ConnectionSettings(**options)
+    with connection.open_client(scope=scope, max_retries=0, timeout=5.0) as client:
         if DISMISSED in sys.stdin.buffer:
             return
         expires_at = elapsed_seconds() + lease_seconds

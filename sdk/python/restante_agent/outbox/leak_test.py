@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from random import Random
 from threading import Event
@@ -91,40 +91,37 @@ class _RollBack(Exception):
     """Ends a writer's transaction without a commit."""
 
 
+@dataclass
 class _LeakTest:
     """The scratch tables, with their writers and relays. `orders` stands in for business data."""
 
-    def __init__(
-        self,
-        client: Client,
-        url: str,
-        database: Database,
-        template: Publication,
-        seed: int,
-        *,
-        stop: Event,
-    ) -> None:
-        self._client, self._url, self._database = client, url, database
-        self._template, self._seed, self._stop = template, seed, stop
-        self._orders, self._queues = f"{database.outbox}_orders", Queues(database)
+    client: Client
+    url: str
+    database: Database
+    template: Publication
+    seed: int
+    stop: Event
+
+    def __post_init__(self) -> None:
+        self._orders, self._queues = f"{self.database.outbox}_orders", Queues(self.database)
 
     def create_tables(self) -> None:
-        self._database.create_tables()
+        self.database.create_tables()
         columns = ["idempotency_key VARCHAR(128) PRIMARY KEY"]
-        self._database.execute(schema.build_table(self._database.dialect, self._orders, columns))
+        self.database.execute(schema.build_table(self.database.dialect, self._orders, columns))
 
     def drop_tables(self) -> None:
-        for table in (self._database.outbox, self._database.poison, self._orders):
-            self._database.execute(f"DROP TABLE IF EXISTS {table}")
+        for table in (self.database.outbox, self.database.poison, self._orders):
+            self.database.execute(f"DROP TABLE IF EXISTS {table}")
 
     def check_delivery(self) -> Iterator[Check]:
         """Write and relay with faults, and compare the committed rows with the events."""
         histories = [self._inject_each_fault(), *self._run_concurrently()]
         committed = {key for history in histories for key in history}
-        receipts = _list_receipts(self._client, self._database.outbox)
-        events = Counter(str(r.type) for r in receipts if r.type != self._template.type)
+        receipts = _list_receipts(self.client, self.database.outbox)
+        events = Counter(str(r.type) for r in receipts if r.type != self.template.type)
         position = {receipt.type: receipt.raw["sequence_number"] for receipt in receipts}
-        orders, rows = self._list_keys(self._orders), self._list_keys(self._database.outbox)
+        orders, rows = self._list_keys(self._orders), self._list_keys(self.database.outbox)
         yield _expect_no_rows(
             "Business rows and outbox rows commit or roll back together",
             (orders ^ committed) | (rows ^ committed),
@@ -148,7 +145,7 @@ class _LeakTest:
 
     def check_poison_handling(self) -> Iterator[Check]:
         """Let a simulated proxy refuse every request, then one row, and then nothing."""
-        database, limit = self._database, schema.MAX_ATTEMPTS
+        database, limit = self.database, schema.MAX_ATTEMPTS
         bad, good = self._write("refused", 0), self._write("refused", 1)
         self._relay(blocked=b"", max_failures=2 * limit)
         yield _expect_no_rows(
@@ -165,7 +162,7 @@ class _LeakTest:
         self._relay()
         # The server recognizes this repeat only if the replayed event has the original key.
         repeat = replace(self._build_publication(bad, "refused"), idempotency_key=bad)
-        (event,) = self._client.publish(repeat).events
+        (event,) = self.client.publish(repeat).events
         yield _expect_no_rows("A replay keeps the row's key", [] if event.existing else [bad])
         self._queues.prune(retention_seconds=0)
         yield _expect_no_rows(
@@ -202,15 +199,15 @@ class _LeakTest:
 
     def _write(self, writer: str, number: int, *, commit: bool = True) -> str:
         """Insert a business row and its outbox row in one transaction, and return their key."""
-        key = f"{self._database.outbox}.{writer}.{number}"
+        key = f"{self.database.outbox}.{writer}.{number}"
         values = {"key": key, "json": json.dumps(self._build_publication(key, writer).as_json())}
-        with self._database.transaction() as connection:
+        with self.database.transaction() as connection:
             for target in (
-                f"{self._database.outbox} (idempotency_key, publication) VALUES (:key, :json)",
+                f"{self.database.outbox} (idempotency_key, publication) VALUES (:key, :json)",
                 f"{self._orders} VALUES (:key)",
             ):
                 connection.execute(text(f"INSERT INTO {target}"), values)
-            if self._database.dialect is not schema.SQLITE:  # Let a higher id commit first.
+            if self.database.dialect is not schema.SQLITE:  # Let a higher id commit first.
                 time.sleep(number % 3 * PAUSE_SECONDS)
             if not commit:
                 raise _RollBack
@@ -227,11 +224,11 @@ class _LeakTest:
         """Run a relay until the outbox is empty or it has failed too often. Replace it if it crashes."""
         deadline = time.monotonic() + STEP_SECONDS
         failures: list[RestanteError] = []
-        with CrashableDatabase(self._url, self._database.outbox) as database:
-            publisher = FaultyPublisher(self._client, database, iter(faults), blocked)
+        with CrashableDatabase(self.url, self.database.outbox) as database:
+            publisher = FaultyPublisher(self.client, database, iter(faults), blocked)
             relay = _start_relay(publisher)
             while len(failures) != max_failures and (is_writing() or self._queues.find_head()):
-                if self._stop.is_set():
+                if self.stop.is_set():
                     raise KeyboardInterrupt
                 try:
                     relay.run_once()
@@ -251,14 +248,14 @@ class _LeakTest:
                 time.sleep(PAUSE_SECONDS)
 
     def _build_publication(self, key: str, writer: str) -> Publication:
-        return replace(self._template, type=key, ordering_key=f"outbox-test-{writer}")
+        return replace(self.template, type=key, ordering_key=f"outbox-test-{writer}")
 
     def _list_keys(self, table: str, condition: str = "1 = 1") -> set[str]:
-        rows = self._database.fetch(f"SELECT idempotency_key FROM {table} WHERE {condition}")
+        rows = self.database.fetch(f"SELECT idempotency_key FROM {table} WHERE {condition}")
         return {key for (key,) in rows}
 
     def _make_random(self, name: str) -> Random:
-        return Random(f"{self._seed} {name}")  # noqa: S311 - the choices must be repeatable
+        return Random(f"{self.seed} {name}")  # noqa: S311 - the choices must be repeatable
 
 
 def _start_relay(publisher: FaultyPublisher) -> Relay:

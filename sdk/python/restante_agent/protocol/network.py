@@ -168,9 +168,8 @@ def _find_proxy(host: str, port: int) -> tuple[str, str]:
     if value:
         return name, value
     system = urllib.request.getproxies().get("https", "").strip()  # macOS and Windows
-    return "the system's proxy setting", system if system and not urllib.request.proxy_bypass(
-        host
-    ) else ""
+    applies = system and not urllib.request.proxy_bypass(host)
+    return "the system's proxy setting", system if applies else ""
 
 
 def _read_first(names: tuple[str, ...]) -> tuple[str, str]:

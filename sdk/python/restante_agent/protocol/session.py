@@ -200,7 +200,7 @@ class ApiSession:
             ):
                 token = self.shared.tokens[scope] = parse_token(reply)
                 return token
-            error = parse_oauth_error(reply) if isinstance(reply, Response) else _to_error(reply)
+            error = parse_oauth_error(reply)
             if isinstance(error, InvalidScope) and "?" in requested:
                 requested = " ".join(item for item in requested.split() if not item.endswith("?"))
             elif isinstance(error, InvalidScope) and requested:

@@ -117,7 +117,8 @@ class Transport:
                     response.close()
         except Unreachable as error:
             return NoResponse(error)
-        return _to_response(response, content, sent_at, self._monotonic())
+        status, headers = response.status_code, dict(response.headers)
+        return Response(status, headers, content, sent_at, self._monotonic())
 
     def run(self, exchange: Exchange[T], *, sleep: Callable[[float], None]) -> T:
         """Run an exchange that needs no access token, and return its result."""
@@ -173,7 +174,8 @@ class AsyncTransport:
                     await response.aclose()
         except Unreachable as error:
             return NoResponse(error)
-        return _to_response(response, content, sent_at, self._monotonic())
+        status, headers = response.status_code, dict(response.headers)
+        return Response(status, headers, content, sent_at, self._monotonic())
 
     async def aclose(self) -> None:
         for http in self._pools.opened:
@@ -297,18 +299,6 @@ def _build_request(
 
 def _opens_stream(step: Send, response: httpx2.Response) -> bool:
     return step.stream and is_event_stream(response.status_code, response.headers)
-
-
-def _to_response(
-    raw: httpx2.Response, content: bytes, sent_at: float, received_at: float
-) -> Response:
-    return Response(
-        status=raw.status_code,
-        headers=dict(raw.headers),
-        content=content,
-        sent_at=sent_at,
-        received_at=received_at,
-    )
 
 
 @contextmanager

@@ -196,13 +196,13 @@ class _Waiter:
             if has_asked and self._is_over(has_failed=error is not None):
                 raise self._make_timeout_error(latest, error) from error
             seconds = math.ceil(min(MAX_WAIT_SECONDS, self._remaining))
-            call: Call[Any] = (
-                calls.receipts.get(latest.event_id, wait_seconds=seconds, project=project)
-                if isinstance(latest, Receipt)
-                else calls.assignments.get(
+            call: Call[Any]
+            if isinstance(latest, Receipt):
+                call = calls.receipts.get(latest.event_id, wait_seconds=seconds, project=project)
+            else:
+                call = calls.assignments.get(
                     latest.assignment_id, wait_seconds=seconds, project=project
                 )
-            )
             sent_at, error, has_asked = self._session.monotonic(), None, True
             try:
                 latest = yield from self._send_once(call)
@@ -213,11 +213,9 @@ class _Waiter:
             if error or (is_early and _is_open(latest)):
                 yield self._make_pause(error)
         if isinstance(latest, Assignment):
-            return (
-                self._read_result(latest)
-                if latest.state == "completed"
-                else _fail_assignment(latest)
-            )
+            if latest.state == "completed":
+                return self._read_result(latest)
+            return _fail_assignment(latest)
         if latest.status == EventStatus.COMPLETED:
             return self._read_result(latest)
         if latest.type == "work_assignment" and latest.correlation_id:
@@ -282,9 +280,5 @@ def _fail_event(receipt: Receipt) -> NoReturn:
 
 def _fail_assignment(assignment: Assignment) -> NoReturn:
     reason = assignment.reason or (assignment.routing[-1].reason if assignment.routing else "")
-    raise AskFailed(
-        assignment.state,
-        reason,
-        event_id=assignment.event_id,
-        assignment_id=assignment.assignment_id,
-    )
+    event_id, assignment_id = assignment.event_id, assignment.assignment_id
+    raise AskFailed(assignment.state, reason, event_id=event_id, assignment_id=assignment_id)

@@ -180,10 +180,9 @@ def fetch_default_project(
 
 def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tuple[str, ...]]:
     """Return the projects in which the client may publish. `reason` starts an error's message."""
+    call = Call(build_get(PROJECTS_PATH), build_parser(_ProjectList))
     try:
-        listed = yield from Call(build_get(PROJECTS_PATH), build_parser(_ProjectList)).exchange(
-            session
-        )
+        listed = yield from call.exchange(session)
     except InvalidScope as error:
         raise ProjectRequired(
             f"{reason} The default project cannot be looked up, because this agent has no read or "

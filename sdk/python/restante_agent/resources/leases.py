@@ -163,9 +163,8 @@ class LeaseCalls(Resource[Mode]):
             StaleClaim: The lease has ended.
 
         """
-        return build_settle_call(
-            self.session, Settlement(event_id, claim_generation, Ack(result), run)
-        )
+        settlement = Settlement(event_id, claim_generation, Ack(result), run)
+        return build_settle_call(self.session, settlement)
 
     @endpoint
     def release(
@@ -204,9 +203,8 @@ class LeaseCalls(Resource[Mode]):
         self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
     ) -> Call[RejectResult]:
         """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
-        return build_settle_call(
-            self.session, Settlement(event_id, claim_generation, Reject(reason), run)
-        )
+        settlement = Settlement(event_id, claim_generation, Reject(reason), run)
+        return build_settle_call(self.session, settlement)
 
     @endpoint
     def renew(
@@ -273,10 +271,11 @@ class Leases(Resource[Mode]):
     @endpoint
     def list(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`."""
-        path, parse_page = (
-            self._path("inbox/claims"),
-            build_parser(ActiveClaims, sent_at=_get_sent_at),
-        )
+        path = self._path("inbox/claims")
+        parse_page = build_parser(ActiveClaims, sent_at=_get_sent_at)
+
+        def next_page(held: ActiveClaims) -> Call[ActiveClaims] | None:
+            return page_after(held) if held.raw.get("next_page_token") else None
 
         def page_after(earlier: ActiveClaims | None) -> Call[ActiveClaims]:
             def parse(response: Response) -> ActiveClaims:
@@ -288,11 +287,7 @@ class Leases(Resource[Mode]):
 
             token = earlier.raw["next_page_token"] if earlier else None
             return Call(
-                build_get(path, consumer=consumer, page_token=token),
-                parse,
-                next_page=lambda held: (
-                    page_after(held) if held.raw.get("next_page_token") else None
-                ),
+                build_get(path, consumer=consumer, page_token=token), parse, next_page=next_page
             )
 
         return page_after(None)

@@ -18,7 +18,7 @@ class Memory(Resource[Mode]):
     @endpoint
     def get(self, project: str, key: str) -> Call[MemoryEntry]:
         """Return an entry of the agent's own memory. Raises NotFound if the key does not exist."""
-        return Call(build_get(self._memory_path(None, project, key)), build_parser(MemoryEntry))
+        return Call(build_get(self._key_path(None, project, key)), build_parser(MemoryEntry))
 
     @endpoint
     def put(
@@ -47,7 +47,7 @@ class Memory(Resource[Mode]):
             VersionConflict: The key is at another version. After a retry, that may be your write.
 
         """
-        return self._write_memory(
+        return self._write(
             "PUT", project, key, {"value": value}, if_version, agent_id, notify=notify
         )
 
@@ -63,7 +63,7 @@ class Memory(Resource[Mode]):
         notify: bool = False,
     ) -> Call[MemoryEntry]:
         """Apply a JSON merge patch (RFC 7396) to a key. The options are those of `memory.put`."""
-        return self._write_memory(
+        return self._write(
             "PATCH", project, key, {"merge": merge}, if_version, agent_id, notify=notify
         )
 
@@ -78,7 +78,7 @@ class Memory(Resource[Mode]):
         notify: bool = False,
     ) -> Call[MemoryEntry]:
         """Delete a key, or raise NotFound. The options are those of `memory.put`."""
-        return self._write_memory("DELETE", project, key, None, if_version, agent_id, notify=notify)
+        return self._write("DELETE", project, key, None, if_version, agent_id, notify=notify)
 
     @endpoint
     def list(
@@ -98,12 +98,12 @@ class Memory(Resource[Mode]):
         request = build_get(path, after_revision=after_revision, limit=limit, projects=projects)
         return Call(request, build_parser(MemoryChanges))
 
-    def _memory_path(self, agent_id: str | None, project: str, key: str) -> str:
+    def _key_path(self, agent_id: str | None, project: str, key: str) -> str:
         return self._path(
             f"memory/{quote_segment(project, 'project')}/{quote_segment(key, 'key')}", agent_id
         )
 
-    def _write_memory(
+    def _write(
         self,
         method: str,
         project: str,
@@ -123,7 +123,7 @@ class Memory(Resource[Mode]):
         own_scope = f"agent:{project}:memory agent:{project}:read?"
         request = Request(
             method=method,
-            path=self._memory_path(agent_id, project, key),
+            path=self._key_path(agent_id, project, key),
             query=(("notify", "true"),) if notify else (),
             body=body,
             headers=headers,

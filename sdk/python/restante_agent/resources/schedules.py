@@ -65,10 +65,8 @@ class Schedules(Resource[Mode]):
         request = build_create(SCHEDULES_PATH, timing, idempotency_key)
 
         def build(events: Sequence[Publication]) -> Call[CreatedSchedule]:
-            body, scope = (
-                {**timing, "event": events[0].as_json()},
-                get_publish_scope(events[0].project),
-            )
+            body = {**timing, "event": events[0].as_json()}
+            scope = get_publish_scope(events[0].project)
             return Call(replace(request, body=body, scope=scope), build_parser(CreatedSchedule))
 
         return with_default_project(build, [with_default_type(to_publication(event))])

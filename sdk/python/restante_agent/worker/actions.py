@@ -384,9 +384,8 @@ def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> boo
         return not error.is_stale
     if isinstance(action, Ask) and isinstance(error, StaleClaim | NotFound):
         return False
-    return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(
-        error, RETRIED_ERRORS
-    )
+    lacks_scope = isinstance(error, InsufficientScope | InvalidScope)
+    return lacks_scope or not isinstance(error, RETRIED_ERRORS)
 
 
 def _is_caused_by_result(action: Action, error: ApiError) -> bool:

@@ -114,14 +114,9 @@ class _BaseAgent(Generic[ClientT, ResultT]):
 
     @contextmanager
     def _open_worker(
-        self,
-        runtime: Runtime,
-        *,
-        until_empty: bool,
-        give_up_seconds: float | None,
-        handle_signals: bool,
+        self, runtime: Runtime, give_up: float | None, *, until_empty: bool, signals: bool
     ) -> Iterator[Worker]:
-        timeout = give_up_seconds if until_empty else None
+        timeout = give_up if until_empty else None
         config = replace(self._config, until_empty=until_empty, give_up_seconds=timeout)
         state = WorkerState(
             clock=self._clock,
@@ -138,17 +133,9 @@ class _BaseAgent(Generic[ClientT, ResultT]):
             with (
                 consumer_name(self.state_dir, self._consumer) as consumer,
                 closing(Journal(self._choose_journal())) as journal,
-                stop_on_signals(self) if handle_signals else nullcontext(),
+                stop_on_signals(self) if signals else nullcontext(),
             ):
-                yield Worker(
-                    self._client,
-                    self._handler,
-                    runtime=runtime,
-                    state=state,
-                    journal=journal,
-                    consumer=consumer,
-                    config=config,
-                )
+                yield Worker(self._client, self._handler, runtime, state, journal, consumer, config)
         finally:
             del _runs[key]
             self.stop_requests = 0
@@ -229,15 +216,10 @@ class Agent(_BaseAgent[Client, object]):
 
         """
         runtime = ThreadRuntime(self._config.concurrency)
-        with (
-            self._open_worker(
-                runtime,
-                until_empty=until_empty,
-                give_up_seconds=give_up_seconds,
-                handle_signals=handle_signals,
-            ) as worker,
-            runtime.running(),
-        ):
+        opening = self._open_worker(
+            runtime, give_up_seconds, until_empty=until_empty, signals=handle_signals
+        )
+        with opening as worker, runtime.running():
             return run_blocking(worker.run())
 
 
@@ -275,10 +257,7 @@ class AsyncAgent(_BaseAgent[AsyncClient, Awaitable[object]]):
         group = anyio.create_task_group()
         runtime = TaskRuntime(group)
         with self._open_worker(
-            runtime,
-            until_empty=until_empty,
-            give_up_seconds=give_up_seconds,
-            handle_signals=handle_signals,
+            runtime, give_up_seconds, until_empty=until_empty, signals=handle_signals
         ) as worker:
             async with group:
                 try:

@@ -24,9 +24,8 @@ LARGE_TOTAL_BYTES = 64 * 1024 * 1024
 """Events with a result above `LARGE_BYTES` are kept up to this total, newest first."""
 
 _INSERT = "INSERT OR IGNORE INTO finished (event_id, result) VALUES (?, ?)"
-_RECENT_ENTRY = re.compile(
-    r"\n(\S+) ((?:[0-9a-f]{2})*);"
-)  # An entry that was cut short does not match.
+# An entry that was cut short does not match.
+_RECENT_ENTRY = re.compile(r"\n(\S+) ((?:[0-9a-f]{2})*);")
 _PRUNE_LARGE = """
 DELETE FROM finished WHERE number IN (
     SELECT number FROM (

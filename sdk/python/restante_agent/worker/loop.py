@@ -165,7 +165,6 @@ class Worker:
         self,
         client: AsyncApi,
         handler: Callable[[WorkerDelivery], Any],
-        *,
         runtime: Runtime,
         state: WorkerState,
         journal: Journal,
@@ -182,9 +181,7 @@ class Worker:
             give_up_seconds=config.give_up_seconds,
         )
         self._settler = Settler(client, state, journal, self._renewer, runtime.run_io)
-        self._fetcher = Fetcher(
-            client, state, journal, self._settler, consumer=consumer, config=config
-        )
+        self._fetcher = Fetcher(client, state, journal, self._settler, consumer, config)
         self._prefetcher = Prefetcher(enabled=config.prefetch)
         self._process = identify_process()
         self._busy_slots = 0
@@ -431,10 +428,8 @@ class Worker:
 
     def _release_overdue(self, now: float) -> None:
         """Release the waiting events if they have waited too long, in an outage and after a stop."""
-        prefetcher, is_paused = (
-            self._prefetcher,
-            self._state.stopping or self._state.outage.is_active,
-        )
+        prefetcher = self._prefetcher
+        is_paused = self._state.stopping or self._state.outage.is_active
         if prefetcher.waiting and (is_paused or prefetcher.release_at() <= now):
             self._settler.release_untried(prefetcher.take_all())
 
@@ -536,7 +531,6 @@ class Fetcher:
         state: WorkerState,
         journal: Journal,
         settler: Settler,
-        *,
         consumer: str,
         config: WorkerConfig,
     ) -> None:
@@ -676,11 +670,8 @@ class Fetcher:
                         self._journal.forget(event_id)
             except (StaleClaim, NotFound):
                 continue
-            log.info(
-                "Settled a lease from an earlier run event_id=%s completed=%s",
-                event_id,
-                bool(completed),
-            )
+            message = "Settled a lease from an earlier run event_id=%s completed=%s"
+            log.info(message, event_id, bool(completed))
         # This tells the server that the killed process will not resume its expired leases.
         await self._client.leases.release_all(consumer=self._consumer)
 

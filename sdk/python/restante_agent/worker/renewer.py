@@ -75,10 +75,8 @@ class LeaseRenewer:
         """Resume or renew all leases that are due, in batches."""
         with self._state.changed:
             now = self._state.clock.monotonic()
-            due, expired = (
-                self._state.leases.take_due(now),
-                set(self._state.leases.find_expired(now)),
-            )
+            due = self._state.leases.take_due(now)
+            expired = set(self._state.leases.find_expired(now))
         live = [delivery for delivery in due if delivery not in expired]
         if len(live) == 1:
             await self.renew(live[0])
@@ -201,25 +199,21 @@ class LeaseRenewer:
         sent_at, seconds = self._state.clock.monotonic(), self._lease_seconds
         renewals = [
             Settlement(
-                item.event.event_id,
-                item.generation,
-                Renew(seconds, item.unsent_progress),
-                item.unsent_run,
+                d.event.event_id, d.generation, Renew(seconds, d.unsent_progress), d.unsent_run
             )
-            for item in batch
+            for d in batch
         ]
         try:
-            results = {
-                result.event_id: result for result in await self.client.leases.settle(renewals)
-            }
+            results = await self.client.leases.settle(renewals)
         except CONTENT_ERRORS:  # Some event's progress is invalid. Renew singly to find it.
             for delivery in batch:
                 await self.renew(delivery)
         except RestanteError as error:
             self._on_failure(error, batch, sent_at)
         else:
+            by_id = {result.event_id: result for result in results}
             for delivery, renewal in zip(batch, renewals, strict=True):
-                if (result := results.get(delivery.event.event_id)) is None:
+                if (result := by_id.get(delivery.event.event_id)) is None:
                     continue
                 if result.error is None:
                     delivery.sent_run = renewal.run or delivery.sent_run

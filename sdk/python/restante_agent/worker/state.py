@@ -78,9 +78,8 @@ class WorkerState:
         self.outage = OutageWait(clock.monotonic)
         self.leases = LeaseTable(random=random)
         self.lapsed_claims: set[str] = set()  # They may have attempts to get back, and no handler.
-        self.late_failures: dict[
-            WorkerDelivery, AttemptFailed
-        ] = {}  # Unreported, and without a lease.
+        # Unreported, and without a lease.
+        self.late_failures: dict[WorkerDelivery, AttemptFailed] = {}
         self.is_claiming = False
         self.counts: Counter[str] = Counter()
         self.head: Position | None = None  # The latest known head of the inbox.

@@ -14,7 +14,7 @@ from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
 
 
-@dataclass(frozen=True, slots=True, repr=False)
+@dataclass(frozen=True, slots=True, repr=False, kw_only=True)
 class ResultCommand(CommandHandler):
     """A command that gets a result on stdin and in a file in `directory`. Its stdout is not used."""
 

@@ -73,9 +73,8 @@ class ResultHandler:
         if decision == "decline":
             return _skip(delivery, {"declined": True})
         if decision == "edit":
-            return self._deliver(
-                delivery, _to_json_text(answer.raw["result"]["value"]), ask_in=None
-            )
+            text = _to_json_text(answer.raw["result"]["value"])
+            return self._deliver(delivery, text, ask_in=None)
         if decision == "accept" or answer.redriven:
             text = _to_json_text(answer.raw["question"]["proposal"])
             return self._deliver(

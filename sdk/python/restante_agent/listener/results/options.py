@@ -101,7 +101,6 @@ class ResultOptions:
                 environ,
                 delay_seconds,
                 timeout_seconds or COMMAND_TIMEOUT_SECONDS,
-                fenced=False,
                 wait_socket=wait_socket,
                 directory=directory,
             )
