@@ -12,7 +12,7 @@ import httpx2
 import pytest
 
 from restante_agent import Client
-from restante_agent.worker import backoff, lease_table, prefetch, settlement_queue
+from restante_agent.worker import backoff, prefetch, settlement_queue, state
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
@@ -88,8 +88,8 @@ def polls_are_rare(live_inbox: FakeInbox, monkeypatch: pytest.MonkeyPatch) -> No
 @pytest.fixture
 def renewals_start_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renew after 1% of a lease, so that a test can use a long lease without waiting."""
-    monkeypatch.setattr(lease_table, "RENEW_MIN_FRACTION", 0.01)
-    monkeypatch.setattr(lease_table, "RENEW_MAX_FRACTION", 0.01)
+    monkeypatch.setattr(state, "RENEW_MIN_FRACTION", 0.01)
+    monkeypatch.setattr(state, "RENEW_MAX_FRACTION", 0.01)
 
 
 @pytest.fixture

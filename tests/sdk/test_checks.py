@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, ConfigurationError, Reader
-from restante_agent.listener.command_check import check_command
-from restante_agent.listener.processes import parse_command
+from restante_agent.listener.processes import check_command, parse_command
 from restante_agent.webhook import Receiver
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from tests.sdk.agents import make_agent, noop_handler

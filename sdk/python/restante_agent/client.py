@@ -53,7 +53,7 @@ from restante_agent.protocol.transport import (
 )
 from restante_agent.resources import Api, R
 from restante_agent.resources.ask import ask, wait_for_result
-from restante_agent.resources.base import Call
+from restante_agent.resources.base import Call, build_get
 from restante_agent.resources.endpoints import (
     Async,
     Blocking,
@@ -62,7 +62,6 @@ from restante_agent.resources.endpoints import (
     make_async_class,
     show_result_type,
 )
-from restante_agent.resources.requests import build_get
 from restante_agent.types import Frame
 
 P = ParamSpec("P")

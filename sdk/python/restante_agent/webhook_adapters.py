@@ -30,16 +30,7 @@ from restante_agent.webhook import (
     Receiver,
     VerificationError,
 )
-from restante_agent.worker.actions import (
-    action_for_result,
-    find_outage,
-    find_raised_outcome,
-    get_ending,
-    instantiate_outcome,
-    reject_for_loop,
-    replace_release,
-    settle_once,
-)
+from restante_agent.worker import actions
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 
@@ -175,16 +166,16 @@ async def _call_handler(
             if is_async and inspect.isawaitable(returned):
                 returned = await returned
         check_handler_ran(returned, "Await it in the handler." if is_async else _USE_ASGI)
-        if isinstance(returned := instantiate_outcome(returned), Outage | AttemptFailed):
+        if isinstance(returned := actions.instantiate_outcome(returned), Outage | AttemptFailed):
             raise returned
     except Exception as error:
-        if outage := find_outage(error):
+        if outage := actions.find_outage(error):
             log.warning("The webhook handler reported an outage: %s", outage.reason)
             seconds = outage.seconds
             return b"", 503, {"Retry-After": str(math.ceil(seconds))} if seconds else {}
         can_settle = client is not None and received.body.get("claim_generation") is not None
-        failure = reject_for_loop(error) or (isinstance(error, AttemptFailed) and error)
-        if not (returned := find_raised_outcome(error) or (can_settle and failure)):
+        failure = actions.reject_for_loop(error) or (isinstance(error, AttemptFailed) and error)
+        if not (returned := actions.find_raised_outcome(error) or (can_settle and failure)):
             raise
     if returned is None or (isinstance(returned, int) and 200 <= returned <= 599):
         return b"", returned or 204, {}
@@ -209,11 +200,11 @@ async def _settle(client: AsyncApi | None, delivery: Delivery, returned: object)
             " Return None, or register the callback with the mode deliver."
         )
     claimed = WorkerDelivery(decode(ClaimedEvent, delivery.body))
-    if (action := action_for_result(claimed, returned)) is not None:
-        if isinstance(ending := get_ending(action), Outage):
+    if (action := actions.action_for_result(claimed, returned)) is not None:
+        if isinstance(ending := actions.get_ending(action), Outage):
             delay = ending.seconds or FIRST_WAIT_SECONDS  # No worker pauses the deliveries.
-            action = replace_release(action, Outage(ending.reason, delay))
-        await settle_once(client, claimed, action)
+            action = actions.replace_release(action, Outage(ending.reason, delay))
+        await actions.settle_once(client, claimed, action)
     return 202
 
 

@@ -26,9 +26,7 @@ from restante_agent.cli.listen import listen as listen_command
 from restante_agent.cli.service import parse_plan
 from restante_agent.errors import ConfigurationError, Stopped
 from restante_agent.listener.questions import ApprovalInbox
-from restante_agent.listener.results.command import ResultCommand
-from restante_agent.listener.results.handler import ResultHandler
-from restante_agent.listener.results.store import ResultStore
+from restante_agent.listener.results.handler import ResultCommand, ResultHandler, ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types import RunReport, StopReason
 from restante_agent.worker.delivery import WorkerDelivery

@@ -16,8 +16,7 @@ from restante_agent._internal import clock as agent_clock
 from restante_agent._internal.http import Request
 from restante_agent.errors import IntermediaryError
 from restante_agent.interactive import watcher as watcher_module
-from restante_agent.interactive.pauses import WakePauses
-from restante_agent.interactive.watcher import WakeWatcher
+from restante_agent.interactive.watcher import WakePauses, WakeWatcher
 from restante_agent.resources.base import Call
 from tests.sdk.conftest import ManualClock
 from tests.sdk.real_server import PROJECT, Server

@@ -16,8 +16,8 @@ from sqlalchemy import inspect
 from restante_agent.cli.main import main
 from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import batch, leak_test, poison, sender
-from restante_agent.outbox.rows import Row, parse_row
 from restante_agent.outbox.schema import build_ddl
+from restante_agent.outbox.sender import Row, parse_row
 from testkit.waiting import wait_until
 from tests.sdk.outbox.conftest import Inbox, Outbox, RelayFactory
 from tests.sdk.outbox.test_commands import run

@@ -10,7 +10,7 @@ from sqlalchemy import event, text
 
 from restante_agent.errors import RestanteError
 from restante_agent.outbox import enqueue, relay
-from restante_agent.outbox.failures import DatabaseUnavailable
+from restante_agent.outbox.database import DatabaseUnavailable
 from restante_agent.outbox.queues import Queues
 from testkit.waiting import wait_until
 from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish

@@ -10,8 +10,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox import enqueue
-from restante_agent.outbox.database import Database
-from restante_agent.outbox.failures import DatabaseUnavailable
+from restante_agent.outbox.database import Database, DatabaseUnavailable
 from restante_agent.outbox.schema import build_ddl, get_dialect
 from testkit.ports import free_port
 from tests.sdk.outbox.conftest import Outbox

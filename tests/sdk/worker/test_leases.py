@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent.types import StopReason
-from restante_agent.worker.lease_table import LeaseTable
+from restante_agent.worker.state import LeaseTable
 from tests.sdk.agents import make_delivery
 
 

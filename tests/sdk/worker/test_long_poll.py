@@ -84,7 +84,7 @@ def waits_are_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the machine's load from ending a wait."""
     monkeypatch.setattr(loop, "LONG_POLL_SECONDS", 30)
     monkeypatch.setattr(loop, "LONG_POLL_WINDOW_SECONDS", 600.0)
-    monkeypatch.setattr("restante_agent.worker.lease_table.MAX_RENEW_SECONDS", 600.0)
+    monkeypatch.setattr("restante_agent.worker.state.MAX_RENEW_SECONDS", 600.0)
 
 
 @pytest.mark.usefixtures("waits_are_long")

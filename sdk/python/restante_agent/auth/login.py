@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 from urllib.parse import urlsplit
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.http import (
     Backoff,
     Exchange,
@@ -34,20 +34,6 @@ from restante_agent.auth.tokens import (
     build_form_post,
     parse_oauth_error,
     parse_token,
-)
-from restante_agent.errors import (
-    TRANSIENT_ERRORS,
-    ConfigurationError,
-    IntermediaryError,
-    LoginBusy,
-    LoginDenied,
-    LoginExpired,
-    OAuthError,
-    RateLimited,
-    RestanteError,
-    ServerError,
-    UnexpectedResponse,
-    Unreachable,
 )
 
 LOCK_TIMEOUT_SECONDS = 30.0
@@ -125,14 +111,14 @@ def log_in(
     tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
     agent_id = _read_subject(tokens.access_token)
     if client_id.startswith("agt_") and agent_id != client_id:
-        raise UnexpectedResponse(
+        raise errors.UnexpectedResponse(
             f"The server issued a login for {agent_id}, but you requested {client_id}."
         )
     name = _json.loads(response.content).get("agent_name")
     if agent_name not in (None, name):
-        with suppress(OAuthError, *TRANSIENT_ERRORS):
+        with suppress(errors.OAuthError, *errors.TRANSIENT_ERRORS):
             yield from _revoke(endpoints, tokens)
-        raise LoginDenied(
+        raise errors.LoginDenied(
             "access_denied",
             f"The tenant admin chose the agent {name!r}, but you requested {agent_name!r}. Nothing was"
             " saved. Log in again.",
@@ -148,7 +134,7 @@ def log_in(
     if previous is not None:
         try:
             yield from _revoke(endpoints, previous)
-        except (OAuthError, *TRANSIENT_ERRORS) as error:
+        except (errors.OAuthError, *errors.TRANSIENT_ERRORS) as error:
             log.warning(_NOT_REVOKED, error)
     return NewLogin(store, tokens, key_location)
 
@@ -163,8 +149,8 @@ def log_out(store: SavedLogin, *, random: Random, local: bool) -> Exchange[bool]
         existed = store.place() is not None
         try:
             tokens = None if local else store.read()
-        except (ConfigurationError, LoginBusy) as error:
-            raise ConfigurationError(
+        except (errors.ConfigurationError, errors.LoginBusy) as error:
+            raise errors.ConfigurationError(
                 f"The login cannot be revoked, because its key ({store.place()}) is unavailable."
                 " If your keychain is locked, unlock it. Otherwise run `restante-agent logout"
                 " --local`, and revoke the login on the agent's Credentials tab in the console."
@@ -188,14 +174,14 @@ def _discover_endpoints(base_url: str) -> Exchange[Endpoints]:
     )
     metadata = _parse_object(reply, "OAuth metadata")
     if (issuer := metadata.get("issuer")) != base_url:  # RFC 8414 section 3.3
-        raise UnexpectedResponse(
+        raise errors.UnexpectedResponse(
             f"The server at {base_url} identifies itself as {issuer!r}. Pass that URL with --url."
         )
 
     def check_origin(name: str) -> str:
         url = metadata.get(name)
         if not isinstance(url, str) or not url.startswith(base_url + "/") or urlsplit(url).fragment:
-            raise UnexpectedResponse(
+            raise errors.UnexpectedResponse(
                 f"The server's {name} is {url!r}, which is not under {base_url}."
             )
         return url
@@ -211,7 +197,9 @@ def _request_codes(
     endpoints: Endpoints, client_id: str, scopes: Collection[str], host: str, agent_name: str | None
 ) -> Exchange[DeviceCodes]:
     if endpoints.device is None:
-        raise UnexpectedResponse("The server does not support device login. Use a client secret.")
+        raise errors.UnexpectedResponse(
+            "The server does not support device login. Use a client secret."
+        )
     fields = {"client_id": client_id, "host": host}
     if agent_name:
         fields["agent_name"] = agent_name
@@ -229,7 +217,7 @@ def _request_codes(
             interval_seconds=float(body.get("interval") or 5.0),
         )
     except (KeyError, TypeError, ValueError) as error:
-        raise UnexpectedResponse("The server returned invalid device codes.") from error
+        raise errors.UnexpectedResponse("The server returned invalid device codes.") from error
 
 
 def _poll_for_tokens(
@@ -251,32 +239,32 @@ def _poll_for_tokens(
             return reply
         error = parse_oauth_error(reply)
         pause = interval = _next_poll_interval(error, interval)
-        if not isinstance(error, OAuthError):
+        if not isinstance(error, errors.OAuthError):
             log.warning("Still waiting for approval. The last request failed: %s", error)
-        if isinstance(error, RateLimited | ServerError):
+        if isinstance(error, errors.RateLimited | errors.ServerError):
             pause = max(interval, error.retry_after_seconds or 0.0)
-    raise LoginDenied("expired_token", _DEVICE_ERRORS["expired_token"])
+    raise errors.LoginDenied("expired_token", _DEVICE_ERRORS["expired_token"])
 
 
-def _next_poll_interval(error: RestanteError, interval: float) -> float:
+def _next_poll_interval(error: errors.RestanteError, interval: float) -> float:
     """Return the seconds between polls after `error`, or raise if it is final (RFC 8628 section 3.5)."""
-    if isinstance(error, OAuthError):
+    if isinstance(error, errors.OAuthError):
         if error.error == "authorization_pending":
             return interval
         if error.error == "slow_down":
             return interval + 5.0
         if error.error in _DEVICE_ERRORS:
-            raise LoginDenied(error.error, _DEVICE_ERRORS[error.error], status=error.status)
-    if isinstance(error, Unreachable | IntermediaryError):
+            raise errors.LoginDenied(error.error, _DEVICE_ERRORS[error.error], status=error.status)
+    if isinstance(error, errors.Unreachable | errors.IntermediaryError):
         return max(interval, min(interval * 2, _MAX_POLL_SECONDS))
-    if isinstance(error, RateLimited | ServerError):
+    if isinstance(error, errors.RateLimited | errors.ServerError):
         return interval
     raise error
 
 
 def _revoke(endpoints: Endpoints, tokens: StoredTokens) -> Exchange[None]:
     if endpoints.revocation is None:
-        raise UnexpectedResponse(
+        raise errors.UnexpectedResponse(
             "The server cannot revoke tokens. Use --local to delete the login."
         )
     fields = {
@@ -346,11 +334,11 @@ def refresh_login(
 
 def _try_refresh(
     login: LoginCredentials, *, rejected: str | None, fresh: bool
-) -> Exchange[Token | RestanteError | None]:
+) -> Exchange[Token | errors.RestanteError | None]:
     """Make one attempt while holding the lock. Return None if the login was replaced meanwhile."""
     store = login.store
     if (stored := store.read()) is None:
-        raise LoginExpired("invalid_grant", store.describe_end())
+        raise errors.LoginExpired("invalid_grant", store.describe_end())
     if not fresh and (token := login.reuse_token(stored, rejected)):
         return token
     # With the saved key, any process can repeat this request after a lost response or a crash.
@@ -370,14 +358,14 @@ def _try_refresh(
         return parse_token(reply)
     error = parse_oauth_error(reply)
     is_temporary = isinstance(reply, Response) and "retry-after" in reply.headers
-    if isinstance(error, OAuthError) and error.error == "invalid_grant" and not is_temporary:
+    if isinstance(error, errors.OAuthError) and error.error == "invalid_grant" and not is_temporary:
         current = store.read()
         if current is not None and current.refresh_token != stored.refresh_token:
             return None
         store.mark_ended()
-        raise LoginExpired("invalid_grant", store.describe_end())
-    is_unsent = isinstance(error, Unreachable) and not error.may_have_happened
-    if is_unsent or isinstance(error, OAuthError):
+        raise errors.LoginExpired("invalid_grant", store.describe_end())
+    is_unsent = isinstance(error, errors.Unreachable) and not error.may_have_happened
+    if is_unsent or isinstance(error, errors.OAuthError):
         store.write(stored)
     return error
 
@@ -386,7 +374,7 @@ def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
     waited = 0.0  # Only pauses count, because the holder sleeps whenever this machine does.
     while not store.try_lock():
         if waited >= LOCK_TIMEOUT_SECONDS:
-            raise LoginBusy(
+            raise errors.LoginBusy(
                 f"Another process holds the lock on the login of {store.agent_id}. Try again.",
                 may_have_happened=False,
             )
@@ -398,7 +386,7 @@ def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
 def _read_if_possible(store: SavedLogin) -> StoredTokens | None:
     try:
         return store.read()
-    except (ConfigurationError, LoginBusy):
+    except (errors.ConfigurationError, errors.LoginBusy):
         log.warning(_NOT_REVOKED, "Its tokens cannot be read.")
         return None
 
@@ -408,7 +396,7 @@ def _parse_tokens(response: Response, previous: StoredTokens, *, now: float) -> 
     token = parse_token(response)
     refresh_token = _json.loads(response.content).get("refresh_token", previous.refresh_token)
     if not isinstance(refresh_token, str) or not refresh_token:
-        raise UnexpectedResponse("The token endpoint did not return a refresh token.")
+        raise errors.UnexpectedResponse("The token endpoint did not return a refresh token.")
     expires_at = now + (token.expires_at - response.received_at)
     return StoredTokens(
         refresh_token, previous.client_id, token.value, token.scope, token.life_seconds, expires_at
@@ -421,7 +409,7 @@ def _read_subject(access_token: str) -> str:
         claims = access_token.split(".")[1]
         return str(_json.loads(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)))["sub"])
     except (ValueError, IndexError, KeyError, TypeError) as error:
-        raise UnexpectedResponse("The access token has no subject.") from error
+        raise errors.UnexpectedResponse("The access token has no subject.") from error
 
 
 def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
@@ -430,7 +418,7 @@ def _parse_object(reply: Reply, expected: str) -> dict[str, Any]:
     with suppress(ValueError):
         if reply.status == 200:
             return dict(_json.loads(reply.content))
-    raise UnexpectedResponse(
+    raise errors.UnexpectedResponse(
         f"The server did not return {expected}. Check that the URL is a Restante server."
     )
 

@@ -9,18 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.http import Reply, Response, Send, get_connection_error
-from restante_agent.errors import (
-    InvalidClient,
-    InvalidScope,
-    OAuthError,
-    RestanteError,
-    UnexpectedResponse,
-    build_api_error,
-    parse_error,
-    parse_retry_after,
-)
 from restante_agent.version import __version__
 
 TOKEN_PATH = "/oauth/token"
@@ -31,7 +21,7 @@ USER_AGENT = f"restante-agent/{__version__} python/{platform.python_version()}"
 _ERROR_CODE = re.compile(r"(?!bad_request)[a-z]+(_[a-z]+)+")
 _STATUSES_BY_CODE = {"invalid_request": (400, 405, 413, 415), "invalid_client": (400, 401)}
 _TEMPORARY_CODES = ("temporarily_unavailable", "server_error", "slow_down")
-_ERRORS_BY_CODE = {"invalid_client": InvalidClient, "invalid_scope": InvalidScope}
+_ERRORS_BY_CODE = {"invalid_client": errors.InvalidClient, "invalid_scope": errors.InvalidScope}
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,9 +71,11 @@ def parse_token(response: Response) -> Token:
         body = _json.loads(response.content)
         value, life_seconds = body["access_token"], float(body.get("expires_in", 300))
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise UnexpectedResponse("The token endpoint returned 200 without a token.") from error
+        raise errors.UnexpectedResponse(
+            "The token endpoint returned 200 without a token."
+        ) from error
     if not isinstance(value, str) or str(body.get("token_type", "")).lower() != "bearer":
-        raise UnexpectedResponse("The token endpoint did not return a bearer token.")
+        raise errors.UnexpectedResponse("The token endpoint did not return a bearer token.")
     return Token(value, response.sent_at + life_seconds, str(body.get("scope") or ""), life_seconds)
 
 
@@ -106,7 +98,7 @@ def build_form_post(
     return Send(method="POST", url=url, headers=headers, content=content, read_seconds=read_seconds)
 
 
-def parse_oauth_error(response: Reply) -> RestanteError:
+def parse_oauth_error(response: Reply) -> errors.RestanteError:
     """Return the error for an unsuccessful response of an OAuth endpoint (RFC 6749 section 5.2).
 
     A gateway's JSON, such as ``{"error": "Forbidden"}``, is not an OAuth error.
@@ -120,8 +112,10 @@ def parse_oauth_error(response: Reply) -> RestanteError:
         code = text = ""
     status = response.status
     if code in _TEMPORARY_CODES and (status == 429 or status >= 500):
-        wait = parse_retry_after(response.headers)
-        return build_api_error({"detail": text or code}, status=status, retry_after_seconds=wait)
+        wait = errors.parse_retry_after(response.headers)
+        return errors.build_api_error(
+            {"detail": text or code}, status=status, retry_after_seconds=wait
+        )
     if _ERROR_CODE.fullmatch(code) and status in _STATUSES_BY_CODE.get(code, (400,)):
-        return _ERRORS_BY_CODE.get(code, OAuthError)(code, text, status=status)
-    return parse_error(status, response.headers, response.content)
+        return _ERRORS_BY_CODE.get(code, errors.OAuthError)(code, text, status=status)
+    return errors.parse_error(status, response.headers, response.content)

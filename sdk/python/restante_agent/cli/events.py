@@ -36,7 +36,7 @@ from restante_agent.errors import (
 )
 from restante_agent.types import Event, FailureOutcome, Page, Publication
 from restante_agent.types.outcomes import AttemptFailed, Reject
-from restante_agent.types.publication_forms import with_default_type
+from restante_agent.types.publishing import with_default_type
 from restante_agent.worker.actions import ack_or_reject
 from restante_agent.worker.backoff import describe_throttle
 from restante_agent.worker.error_text import shorten_trace

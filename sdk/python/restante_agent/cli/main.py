@@ -11,8 +11,7 @@ from typing import Any
 
 import click
 
-from restante_agent.cli.usage import SuggestingGroup, find_remedy
-from restante_agent.cli.wake_codes import WakeSafeParsing
+from restante_agent.cli.usage import SuggestingGroup, WakeSafeParsing, find_remedy
 from restante_agent.version import __version__
 
 COMMANDS = {

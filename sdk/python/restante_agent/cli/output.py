@@ -7,35 +7,20 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.logs import print_text
 from restante_agent._json import escape_controls
-from restante_agent.errors import (
-    TRANSIENT_ERRORS,
-    ApiError,
-    AskFailed,
-    AskTimedOut,
-    ConfigurationError,
-    CursorGone,
-    Forbidden,
-    OAuthError,
-    PublishScopeMissing,
-    RestanteError,
-    StaleClaim,
-    Unauthenticated,
-    ValidationFailed,
-)
 from restante_agent.types.outcomes import Outage
 
 _EXIT_CODES = (
-    (PublishScopeMissing, 5),
-    (ConfigurationError, 2),
-    (StaleClaim, 4),
-    ((Unauthenticated, Forbidden, OAuthError), 5),
-    (TRANSIENT_ERRORS, 6),
-    (CursorGone, 7),
-    (AskTimedOut, 8),
-    (AskFailed, 9),
+    (errors.PublishScopeMissing, 5),
+    (errors.ConfigurationError, 2),
+    (errors.StaleClaim, 4),
+    ((errors.Unauthenticated, errors.Forbidden, errors.OAuthError), 5),
+    (errors.TRANSIENT_ERRORS, 6),
+    (errors.CursorGone, 7),
+    (errors.AskTimedOut, 8),
+    (errors.AskFailed, 9),
     (Outage, 69),
 )
 _PREVIEW_WIDTH = 60
@@ -48,29 +33,29 @@ PRESENCE_LABELS = {
 }
 
 
-def get_exit_code(error: RestanteError) -> int:
+def get_exit_code(error: errors.RestanteError) -> int:
     return next((code for classes, code in _EXIT_CODES if isinstance(error, classes)), 3)
 
 
-def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> NoReturn:
+def exit_with_error(error: errors.RestanteError, *, as_json: bool, hint: str = "") -> NoReturn:
     """Print an error to stderr, and also to stdout as JSON if `as_json` is set. Then exit."""
     text = str(error)
     if as_json:
         fields: dict[str, Any] = {"kind": type(error).__name__, "message": text}
-        if isinstance(error, ApiError):
+        if isinstance(error, errors.ApiError):
             fields = {**error.problem.fields, **fields, "status": error.status, "slug": error.slug}
-        elif isinstance(error, AskTimedOut | AskFailed):
+        elif isinstance(error, errors.AskTimedOut | errors.AskFailed):
             fields |= vars(error)
         print(json.dumps({"error": fields}))
-    if isinstance(error, CursorGone):
+    if isinstance(error, errors.CursorGone):
         hint = f"Valid cursors are {error.oldest_cursor} to {error.head}."
-    elif isinstance(error, AskTimedOut):
+    elif isinstance(error, errors.AskTimedOut):
         command = "assignment show" if error.assignment_id else "receipt"
         target = error.assignment_id or error.event_id
         text += f" To wait again, run `restante-agent {command} {target} --wait 60`."
     elif isinstance(error, Outage):
         hint = "Events remain in the inbox because of this outage. Run the command again later."
-    elif isinstance(error, ValidationFailed) and any(map(_is_missing_type, error.errors)):
+    elif isinstance(error, errors.ValidationFailed) and any(map(_is_missing_type, error.errors)):
         hint = "Pass the event's type with --type, such as --type order.created."
     print_text(f"restante-agent: {text}", stderr=True)
     for note in getattr(error, "__notes__", ()):

@@ -1,7 +1,11 @@
-"""Remedies for mistakes on the command line."""
+"""Remedies and exit codes for mistakes on the command line.
+
+The exit codes of `wake` are here, because they also apply before that command is imported.
+"""
 
 from __future__ import annotations
 
+import re
 from difflib import get_close_matches
 
 import click
@@ -74,3 +78,22 @@ def find_remedy(error: click.UsageError, command: str) -> str:
     if "unexpected extra argument" in error.message:
         return f"Check for a missing option, and put text with spaces in quotes.\n{example}".strip()
     return example if isinstance(error, click.NoSuchOption) and not error.possibilities else ""
+
+
+STOPPED, FAILED, FALLBACK = 1, 3, 4
+"""Exit codes. `FALLBACK` replaces either of the others if --exit-code has the same value."""
+
+
+class WakeSafeParsing(click.Command):
+    """Keeps a usage error of `wake` from exiting with 2, which wakes Claude Code."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        is_wake, line = ctx.info_name == "wake" or "wake" in args, " ".join(args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            if not is_wake:
+                raise
+            error.show()
+            codes = map(int, re.findall(r"--exit-code[= ]+\+?(\d{1,9})", line))
+            ctx.exit(FALLBACK if FAILED in codes else FAILED)

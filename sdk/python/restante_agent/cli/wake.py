@@ -23,7 +23,7 @@ from restante_agent.cli.options import (
     pass_credentials_option,
     projects_option,
 )
-from restante_agent.cli.wake_codes import FAILED, FALLBACK, STOPPED, WakeSafeParsing
+from restante_agent.cli.usage import FAILED, FALLBACK, STOPPED, WakeSafeParsing
 from restante_agent.interactive.wake import describe_error, wait_and_wake
 from restante_agent.listener.child_process import TIMEOUT_SECONDS
 

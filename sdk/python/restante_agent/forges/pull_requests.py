@@ -13,8 +13,7 @@ from typing import Any
 from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import RestanteError
-from restante_agent.forges.api import ForgeApi
-from restante_agent.forges.forge import FORGES, Forge
+from restante_agent.forges.forge import FORGES, Forge, ForgeApi
 from restante_agent.types import Event
 
 ACTIONS = ("opened", "reopened", "synchronize", "synchronized", "ready_for_review")

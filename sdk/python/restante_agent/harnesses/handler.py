@@ -11,9 +11,8 @@ from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
 from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
 from restante_agent.errors import RestanteError, Stopped
-from restante_agent.harnesses.approvals import EventApprovals
+from restante_agent.harnesses.approvals import EventApprovals, ask_with_effects
 from restante_agent.harnesses.base import Harness, Run
-from restante_agent.harnesses.effects import ask_with_effects
 from restante_agent.harnesses.process import HarnessProcess
 from restante_agent.listener.environment import cut_at_secret
 from restante_agent.listener.questions import ApprovalInbox

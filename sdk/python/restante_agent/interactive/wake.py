@@ -27,12 +27,10 @@ from restante_agent.errors import (
     InsufficientScope,
     InvalidScope,
 )
-from restante_agent.interactive.pauses import MAX_PAUSE_SECONDS
 from restante_agent.interactive.sessions import Caller, find_codex_thread, is_headless_claude
-from restante_agent.interactive.watcher import WakeWatcher, is_from_gate
-from restante_agent.listener.command_check import check_command
+from restante_agent.interactive.watcher import MAX_PAUSE_SECONDS, WakeWatcher, is_from_gate
 from restante_agent.listener.environment import remove_secrets
-from restante_agent.listener.processes import parse_command, start_command
+from restante_agent.listener.processes import check_command, parse_command, start_command
 from restante_agent.protocol.network import remove_headers
 
 CHECK_SECONDS = 0.2

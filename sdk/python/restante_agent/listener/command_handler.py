@@ -10,7 +10,7 @@ from restante_agent import _json
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.errors import ConfigurationError
 from restante_agent.listener.child_process import ChildProcess
-from restante_agent.listener.command_check import check_command
+from restante_agent.listener.processes import check_command
 from restante_agent.listener.wait_socket import WaitSocket, WatchedCommand
 from restante_agent.types import FailureOutcome
 from restante_agent.types.outcomes import Action, AttemptFailed, Outage, Reject, Release

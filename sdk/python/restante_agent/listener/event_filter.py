@@ -9,9 +9,8 @@ from threading import Lock
 from restante_agent._internal.logs import log
 from restante_agent._json import escape_controls
 from restante_agent.listener.child_process import ChildProcess
-from restante_agent.listener.command_check import check_command
 from restante_agent.listener.command_handler import CommandHandler
-from restante_agent.listener.processes import parse_command
+from restante_agent.listener.processes import check_command, parse_command
 from restante_agent.types import FailureOutcome, RunReport
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery

@@ -11,30 +11,18 @@ from functools import partial
 from threading import Thread
 from typing import Any, TypeVar
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.logs import log
 from restante_agent.client import Client
-from restante_agent.errors import (
-    CONTENT_ERRORS,
-    TRANSIENT_ERRORS,
-    AskFailed,
-    AskTimedOut,
-    ConfigurationError,
-    Conflict,
-    EventFinal,
-    Forbidden,
-    IdempotencyInFlight,
-    InboxFull,
-    InvalidScope,
-    NotFound,
-    PublishScopeMissing,
-    RecipientRefused,
-    RestanteError,
-)
 from restante_agent.listener.record_store import RecordStore, hash_json
-from restante_agent.resources.base import Call, build_parser, with_publish_scope
-from restante_agent.resources.requests import build_post, generate_key
+from restante_agent.resources.base import (
+    Call,
+    build_parser,
+    build_post,
+    generate_key,
+    with_publish_scope,
+)
 from restante_agent.types import DirectoryEntry, Event, Publication, StopReason
 from restante_agent.types.outcomes import Outage
 from restante_agent.worker.actions import NO_ROOM_SECONDS
@@ -69,8 +57,10 @@ class ApprovalInbox:
         """Return the inbox. Raises ConfigurationError unless the agent can ask people in it."""
         try:
             return self._find_default() if self.name is None else self._find_by_name()
-        except (Forbidden, InvalidScope, PublishScopeMissing) as error:
-            raise ConfigurationError(f"Asking a person needs the publish scope. {error}") from error
+        except (errors.Forbidden, errors.InvalidScope, errors.PublishScopeMissing) as error:
+            raise errors.ConfigurationError(
+                f"Asking a person needs the publish scope. {error}"
+            ) from error
 
     def build_question(self, event: Event, kind: str, payload: dict[str, Any]) -> Publication:
         """Return a question about an event. It replaces any open one of the same type."""
@@ -90,12 +80,12 @@ class ApprovalInbox:
         call = Call(build_post("/api/v1/question-inbox"), build_parser(_DefaultInbox))
         try:
             found = self.client.perform(with_publish_scope(call, None))
-        except NotFound:
+        except errors.NotFound:
             found = _DefaultInbox(reason="This server has no default question inbox. Upgrade it.")
-        except Conflict as error:
+        except errors.Conflict as error:
             found = _DefaultInbox(reason=f"The server cannot create a question inbox. {error}")
         if found.agent_id is None:
-            raise ConfigurationError(
+            raise errors.ConfigurationError(
                 f"There is nobody to ask. {found.reason} To name an inbox, pass --approvals NAME."
             )
         return DirectoryEntry(agent_id=found.agent_id, name=found.agent_id, projects=found.projects)
@@ -104,12 +94,12 @@ class ApprovalInbox:
         entries = self.client.agents.list()
         entry = next((e for e in entries if self.name in (e.name, e.agent_id)), None)
         if entry is None:
-            raise ConfigurationError(
+            raise errors.ConfigurationError(
                 f"--approvals names {self.name!r}, but this agent cannot publish to such an inbox."
                 " Run `restante-agent agents` to list the inboxes."
             )
         if entry.presence is None or entry.presence.mode != "people":
-            raise ConfigurationError(
+            raise errors.ConfigurationError(
                 f"--approvals names {self.name!r}, which is not a question inbox. In the console,"
                 ' fill in "Answered by" in its settings.'
             )
@@ -143,15 +133,15 @@ class EventQuestions:
         self._delivery.raise_if_stopped()
         try:
             return self._find_or_publish(payload)
-        except RecipientRefused:
+        except errors.RecipientRefused:
             raise
-        except InboxFull as error:
+        except errors.InboxFull as error:
             raise Outage(
                 "Cannot ask for approval, because a limit leaves no room for the question. Raise"
                 f" the limit, or cancel events that count towards it. {error}",
                 NO_ROOM_SECONDS,
             ) from error
-        except CONTENT_ERRORS as error:
+        except errors.CONTENT_ERRORS as error:
             raise ValueError(str(error)) from error
 
     def wait(self, question_id: str, is_abandoned: Callable[[], bool]) -> dict[str, Any] | None:
@@ -180,11 +170,11 @@ class EventQuestions:
         if (record := self._store.get(self._key)) and not self._expects_retry():
             question_id, reason = record["question_id"], "The agent no longer waits for approval."
             try:
-                with suppress(EventFinal, NotFound):
+                with suppress(errors.EventFinal, errors.NotFound):
                     self._client.events.cancel(
                         question_id, reason=reason, project=record.get("project")
                     )
-            except RestanteError as error:
+            except errors.RestanteError as error:
                 log.warning("Cannot cancel the question %s: %s", question_id, error)
 
     def _expects_retry(self) -> bool:
@@ -193,16 +183,16 @@ class EventQuestions:
             return False
         try:
             return self._client.events.get(self._event.event_id).status in ("pending", "claimed")
-        except RestanteError as error:  # The network is often still down after a suspend.
-            return not isinstance(error, NotFound)
+        except errors.RestanteError as error:  # The network is often still down after a suspend.
+            return not isinstance(error, errors.NotFound)
 
     def _retry(self, send: Callable[[], T]) -> T:
         """Repeat a request until the server answers, so that a sleep does not end the run."""
         while True:
             try:
                 return send()
-            except (*TRANSIENT_ERRORS, IdempotencyInFlight) as error:
-                if isinstance(error, InboxFull):
+            except (*errors.TRANSIENT_ERRORS, errors.IdempotencyInFlight) as error:
+                if isinstance(error, errors.InboxFull):
                     raise
                 self._delivery.wait_stopped(RETRY_SECONDS)
                 self._delivery.raise_if_stopped()
@@ -215,7 +205,7 @@ class EventQuestions:
             fetch = partial(
                 self._client.receipts.get, earlier["question_id"], project=self._project
             )
-            with suppress(NotFound):
+            with suppress(errors.NotFound):
                 receipt = self._retry(fetch)
                 if receipt.status in ("pending", "completed"):
                     return receipt.event_id
@@ -231,9 +221,9 @@ class EventQuestions:
             while not answer.done():
                 try:
                     answer.set_result(fetch(question_id, timeout=POLL_SECONDS))
-                except AskTimedOut:
+                except errors.AskTimedOut:
                     continue  # Only the server ends a question.
-                except AskFailed as error:
+                except errors.AskFailed as error:
                     answer.set_result({"decision": error.status})
                 except Exception as error:  # noqa: BLE001 - raised again in the handler's thread
                     answer.set_exception(error)

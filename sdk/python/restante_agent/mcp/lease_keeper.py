@@ -18,16 +18,16 @@ from restante_agent._internal.logs import log
 from restante_agent.client import AsyncClient
 from restante_agent.errors import InsufficientScope, InvalidScope, RestanteError
 from restante_agent.mcp.watchdog import Watchdog
-from restante_agent.resources.requests import generate_key
+from restante_agent.resources.base import generate_key
 from restante_agent.types import FailureOutcome, Renew, Settlement
 from restante_agent.types.outcomes import AttemptFailed, Release
-from restante_agent.worker.lease_table import (
+from restante_agent.worker.loop import SHUTDOWN_RETRY
+from restante_agent.worker.state import (
     MAX_RENEW_SECONDS,
     MAX_RETRY_SECONDS,
     RENEW_MIN_FRACTION,
     RETRY_FRACTION,
 )
-from restante_agent.worker.loop import SHUTDOWN_RETRY
 
 CHECK_SECONDS = 0.25
 

@@ -18,9 +18,13 @@ from restante_agent._internal.http import Request
 from restante_agent._internal.logs import log
 from restante_agent.client import AsyncClient
 from restante_agent.errors import TRANSIENT_ERRORS, RestanteError
-from restante_agent.mcp.failures import RetryIfNoEffect, build_tool_error
 from restante_agent.mcp.lease_keeper import LeaseKeeper
-from restante_agent.mcp.offline import HANDSHAKE_VERSIONS, SavedCatalog
+from restante_agent.mcp.offline import (
+    HANDSHAKE_VERSIONS,
+    RetryIfNoEffect,
+    SavedCatalog,
+    build_tool_error,
+)
 from restante_agent.resources.base import Call
 
 TOOL_RETRY = RetryIfNoEffect(attempts=4, budget_seconds=10.0)

@@ -10,7 +10,7 @@ from restante_agent.errors import ApiError, InboxFull, RestanteError
 from restante_agent.outbox import poison, sender
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.queues import MAIN_QUEUE, Placement, Queues, StoredRow
-from restante_agent.outbox.rows import Row, parse_row
+from restante_agent.outbox.sender import Row, parse_row
 
 MAX_EVENTS = 1000
 """The server's limit on the events of one request."""

@@ -17,8 +17,7 @@ from sqlalchemy import text
 
 from restante_agent._json import escape_controls
 from restante_agent.errors import ConfigurationError, InsufficientScope, RestanteError
-from restante_agent.outbox.database import Database, to_bytes, to_datetime
-from restante_agent.outbox.failures import InvalidRowText
+from restante_agent.outbox.database import Database, InvalidRowText, to_bytes, to_datetime
 from restante_agent.outbox.schema import IS_UNRESOLVED
 
 MAX_ERROR_LENGTH = 2000

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from restante_agent.outbox.database import Database, to_bytes, to_datetime
-from restante_agent.outbox.failures import InvalidRowText
+from restante_agent.outbox.database import Database, InvalidRowText, to_bytes, to_datetime
 from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL
 
 MAIN_QUEUE = ""

@@ -27,8 +27,7 @@ from restante_agent._internal.logs import log
 from restante_agent._json import escape_controls
 from restante_agent.errors import RestanteError, get_retry_after
 from restante_agent.outbox.batch import Batch
-from restante_agent.outbox.database import Database
-from restante_agent.outbox.failures import DatabaseMisconfigured, DatabaseUnavailable
+from restante_agent.outbox.database import Database, DatabaseMisconfigured, DatabaseUnavailable
 from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Page, Queues
 from restante_agent.outbox.schema import MAX_ATTEMPTS
 from restante_agent.outbox.schema_check import check_before_relaying

@@ -10,8 +10,7 @@ from sqlalchemy.types import NullType
 
 from restante_agent._internal.logs import log
 from restante_agent.outbox import schema
-from restante_agent.outbox.database import Database
-from restante_agent.outbox.failures import DatabaseMisconfigured
+from restante_agent.outbox.database import Database, DatabaseMisconfigured
 from restante_agent.outbox.schema import MYSQL, OUTBOX, POISON, POSTGRESQL, SQLITE, Column
 
 _INDEXES = "The relay's indexes exist"

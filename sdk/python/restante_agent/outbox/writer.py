@@ -19,7 +19,7 @@ from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Prob
 from restante_agent.outbox.schema import MAX_KEY_LENGTH, OUTBOX
 from restante_agent.resources.publishing import fill_in_cause
 from restante_agent.types import Publication, PublishOptions
-from restante_agent.types.publication_forms import (
+from restante_agent.types.publishing import (
     PublicationLike,
     build_publication,
     normalize_recipients,

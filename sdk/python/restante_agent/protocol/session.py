@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.http import (
     NO_RETRY,
     Authorize,
@@ -34,23 +34,6 @@ from restante_agent.auth.tokens import (
     build_form_post,
     parse_oauth_error,
     parse_token,
-)
-from restante_agent.errors import (
-    PROXY_LIMIT,
-    TRANSIENT_ERRORS,
-    ApiError,
-    ConfigurationError,
-    IntermediaryError,
-    InvalidScope,
-    Overloaded,
-    PayloadTooLarge,
-    Problem,
-    RateLimited,
-    RestanteError,
-    Unauthenticated,
-    UnexpectedResponse,
-    Unreachable,
-    parse_error,
 )
 from restante_agent.protocol import tracing
 
@@ -89,7 +72,9 @@ class ApiSession:
     def __post_init__(self) -> None:
         seconds: object = self.read_seconds
         if not (isinstance(seconds, int | float) and 0 < seconds < float("inf")):
-            raise ConfigurationError(f"timeout is {seconds!r}. Pass a number of seconds above 0.")
+            raise errors.ConfigurationError(
+                f"timeout is {seconds!r}. Pass a number of seconds above 0."
+            )
 
     @property
     def is_agent(self) -> bool:
@@ -109,7 +94,7 @@ class ApiSession:
     def require_agent_id(self) -> str:
         """Return the ID of the inbox's agent. Raises ConfigurationError if there is none."""
         if self.agent_id is None:
-            raise ConfigurationError(
+            raise errors.ConfigurationError(
                 f"The client ID {self.credentials.principal_id} is not an agent ID (agt_…), and "
                 "only agents have an inbox. Use an agent's credentials. For the demo server, run "
                 "`source instance/demo-agent.env`."
@@ -121,7 +106,7 @@ class ApiSession:
         link, base = urlsplit(url), urlsplit(self.base_url)
         origin = (link.scheme, link.netloc)
         if (any(origin) and origin != (base.scheme, base.netloc)) or not link.path.startswith("/"):
-            raise UnexpectedResponse(f"The server sent a link to another origin: {url!r}.")
+            raise errors.UnexpectedResponse(f"The server sent a link to another origin: {url!r}.")
         return link.path + (f"?{link.query}" if link.query else "")
 
     def exchange(self, request: Request) -> Exchange[Response]:
@@ -139,7 +124,7 @@ class ApiSession:
             if isinstance(reply, Response) and _is_success(request, reply):
                 return reply
             error = _to_error(reply)
-            if isinstance(error, Unauthenticated) and isinstance(reply, Response):
+            if isinstance(error, errors.Unauthenticated) and isinstance(reply, Response):
                 retried = retried or error.slug == "signature-nonce-replayed"
                 if self._is_stale(started_at):
                     continue
@@ -156,7 +141,7 @@ class ApiSession:
                     continue
             if probed := (yield from self._probe(request, send.content, error, probed=probed)):
                 continue
-            if isinstance(error, ApiError):
+            if isinstance(error, errors.ApiError):
                 error.retried = retried
             pause = backoff.pause_or_raise(error)
             retried = retried or _may_have_happened(error)
@@ -201,10 +186,12 @@ class ApiSession:
                 token = self.shared.tokens[scope] = parse_token(reply)
                 return token
             error = parse_oauth_error(reply)
-            if isinstance(error, InvalidScope) and "?" in requested:
+            if isinstance(error, errors.InvalidScope) and "?" in requested:
                 requested = " ".join(item for item in requested.split() if not item.endswith("?"))
-            elif isinstance(error, InvalidScope) and requested:
-                raise InvalidScope(error.error, f"{error.description} Requested: {requested}.")
+            elif isinstance(error, errors.InvalidScope) and requested:
+                raise errors.InvalidScope(
+                    error.error, f"{error.description} Requested: {requested}."
+                )
             else:
                 yield backoff.pause_or_raise(error)
 
@@ -235,12 +222,12 @@ class ApiSession:
             if isinstance(reply, Response) and reply.is_json_success:
                 return reply
             error = _to_error(reply)
-            if isinstance(error, TRANSIENT_ERRORS) or not isinstance(error, ApiError):
+            if isinstance(error, errors.TRANSIENT_ERRORS) or not isinstance(error, errors.ApiError):
                 yield backoff.pause_or_raise(error)
             elif not self._is_stale(started_at):
                 rejections += 1
                 if rejections >= MAX_KEY_REJECTIONS:
-                    raise Unauthenticated(error.problem) from error
+                    raise errors.Unauthenticated(error.problem) from error
 
     def _is_stale(self, started_at: float) -> bool:
         """Return whether an attempt is so old that its rejection says nothing about the next one."""
@@ -255,7 +242,7 @@ class ApiSession:
         return signer
 
     def _probe(
-        self, request: Request, content: bytes | None, error: RestanteError, *, probed: bool
+        self, request: Request, content: bytes | None, error: errors.RestanteError, *, probed: bool
     ) -> Exchange[bool]:
         """After a proxy's 413, return whether a small request reaches the server.
 
@@ -264,7 +251,7 @@ class ApiSession:
 
         """
         size = len(content or b"")
-        is_proxy_413 = isinstance(error, IntermediaryError) and error.status == 413
+        is_proxy_413 = isinstance(error, errors.IntermediaryError) and error.status == 413
         if request.probe is None or size <= SMALL_BODY_BYTES or not is_proxy_413:
             return False
         if probed:
@@ -273,12 +260,14 @@ class ApiSession:
                 " smaller requests. Send a smaller result, or raise the proxy's limit (nginx:"
                 " client_max_body_size)."
             )
-            raise PayloadTooLarge(Problem(slug=PROXY_LIMIT, status=413, detail=detail)) from error
+            raise errors.PayloadTooLarge(
+                errors.Problem(slug=errors.PROXY_LIMIT, status=413, detail=detail)
+            ) from error
         try:
             yield from replace(self, retry=NO_RETRY).exchange(request.probe)
-        except TRANSIENT_ERRORS:
+        except errors.TRANSIENT_ERRORS:
             return False
-        except ApiError:
+        except errors.ApiError:
             pass  # A problem document proves that the request reached Restante.
         return True
 
@@ -318,14 +307,14 @@ def _is_success(request: Request, response: Response) -> bool:
     )
 
 
-def _to_error(reply: Reply) -> RestanteError:
+def _to_error(reply: Reply) -> errors.RestanteError:
     if isinstance(reply, Response):
-        return parse_error(reply.status, reply.headers, reply.content)
+        return errors.parse_error(reply.status, reply.headers, reply.content)
     return get_connection_error(reply)
 
 
-def _may_have_happened(error: RestanteError) -> bool:
+def _may_have_happened(error: errors.RestanteError) -> bool:
     """Return whether the failed attempt may have taken effect."""
-    if isinstance(error, Unreachable):
+    if isinstance(error, errors.Unreachable):
         return error.may_have_happened
-    return not isinstance(error, Overloaded | RateLimited)
+    return not isinstance(error, errors.Overloaded | errors.RateLimited)

@@ -24,10 +24,9 @@ from restante_agent.errors import (
 )
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources import Calls
-from restante_agent.resources.base import Call, fetch_default_project
-from restante_agent.resources.requests import build_body, quote_segment
+from restante_agent.resources.base import Call, build_body, fetch_default_project, quote_segment
 from restante_agent.types import Assignment, EventStatus, PublishOptions, Receipt
-from restante_agent.types.publication_forms import to_question
+from restante_agent.types.publishing import to_question
 
 T = TypeVar("T")
 

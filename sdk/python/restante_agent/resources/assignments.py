@@ -6,16 +6,19 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from restante_agent._internal.handler_context import get_handler_context
-from restante_agent.resources.base import Call, build_parser, with_project, with_publish_scope
-from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.requests import (
+from restante_agent.resources.base import (
+    Call,
     build_body,
     build_create,
     build_outcome_poll,
+    build_parser,
     build_post,
     list_names,
     quote_segment,
+    with_project,
+    with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.types import Assignment
 
 ASSIGNMENTS_PATH = "/api/v1/assignments"

@@ -1,23 +1,17 @@
-"""The `Call` type, and the parts that the calls of all features share."""
+"""The `Call` type, and the builders of requests that the calls of all features share."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import secrets
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar
+from urllib.parse import quote
 
+from restante_agent import errors
 from restante_agent._internal.http import Exchange, Request, Response, parse_json_body
-from restante_agent.errors import (
-    ApiError,
-    InvalidScope,
-    ProjectRequired,
-    PublishScopeMissing,
-    UnexpectedResponse,
-    parse_error,
-)
 from restante_agent.protocol.session import ApiSession
-from restante_agent.resources.requests import build_get, build_query, get_publish_scope
 from restante_agent.types import DirectoryEntry, Publication
 from restante_agent.types.decoding import decode
 
@@ -44,7 +38,7 @@ class Call(Generic[T]):
 
     request: Request
     parse: Callable[[Response], T]
-    recover: Callable[[ApiError], T | None] | None = None
+    recover: Callable[[errors.ApiError], T | None] | None = None
     next_page: Callable[[T], Call[T] | None] | None = None
     in_project: Callable[[str], Call[T]] | None = None
     publications: Sequence[Publication] = ()
@@ -61,7 +55,7 @@ class Call(Generic[T]):
             try:
                 projects = yield from _fetch_publishable_projects(session, "No project was given.")
                 scope = " ".join(f"agent:{project}:publish" for project in projects)
-            except PublishScopeMissing:
+            except errors.PublishScopeMissing:
                 if not self.accepts_read_scope:
                     raise
         while True:
@@ -77,17 +71,17 @@ class Call(Generic[T]):
         )
         try:
             response = yield from session.exchange(request)
-        except ApiError as error:
+        except errors.ApiError as error:
             result = self.recover(error) if self.recover and error.retried else None
             if result is None:
                 raise
             return result
         try:
             return self.parse(response)
-        except UnexpectedResponse as error:
+        except errors.UnexpectedResponse as error:
             if response.headers.get("restante-version"):
                 raise
-            raise parse_error(response.status, response.headers, response.content) from error
+            raise errors.parse_error(response.status, response.headers, response.content) from error
 
 
 def build_parser(kind: type[T], **extra: Callable[[Response], Any]) -> Callable[[Response], T]:
@@ -99,7 +93,7 @@ def build_parser(kind: type[T], **extra: Callable[[Response], Any]) -> Callable[
         if not response.headers.get("restante-version") and not any(
             name in fields for name in getattr(kind, "__dataclass_fields__", ())
         ):
-            raise parse_error(response.status, response.headers, response.content)
+            raise errors.parse_error(response.status, response.headers, response.content)
         return decode(kind, fields, {name: get(response) for name, get in extra.items()})
 
     return parse
@@ -133,7 +127,7 @@ def list_all(request: Request, name: str, kind: type[T]) -> Call[tuple[T, ...]]:
         def parse(response: Response) -> tuple[T, ...]:
             page.update(parse_json_body(response))
             if not isinstance(page.get(name), list):
-                raise UnexpectedResponse(f"The response has no {name!r} list.")
+                raise errors.UnexpectedResponse(f"The response has no {name!r} list.")
             return (*earlier, *(decode(kind, item) for item in page[name]))
 
         def next_page(items: tuple[T, ...]) -> Call[tuple[T, ...]] | None:
@@ -172,7 +166,7 @@ def fetch_default_project(
         }
     if project := find_cached():
         return project
-    raise ProjectRequired(
+    raise errors.ProjectRequired(
         f"The event does not name a project, and {session.credentials.principal_id} is "
         f"allowed to publish in several projects: {', '.join(projects[:10])}."
     )
@@ -183,13 +177,13 @@ def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tu
     call = Call(build_get(PROJECTS_PATH), build_parser(_ProjectList))
     try:
         listed = yield from call.exchange(session)
-    except InvalidScope as error:
-        raise ProjectRequired(
+    except errors.InvalidScope as error:
+        raise errors.ProjectRequired(
             f"{reason} The default project cannot be looked up, because this agent has no read or "
             "claim scope."
         ) from error
     if not listed.projects:
-        raise PublishScopeMissing(
+        raise errors.PublishScopeMissing(
             f"{session.credentials.principal_id} may not publish in any project. Ask an"
             " administrator for the publish scope."
         )
@@ -199,3 +193,59 @@ def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tu
 @dataclass(frozen=True, slots=True)
 class _ProjectList:
     projects: tuple[str, ...]
+
+
+def generate_key() -> str:
+    """Return 128 random bits as hex, for an idempotency key or a claim ID."""
+    return secrets.token_hex(16)
+
+
+def get_publish_scope(project: str | None) -> str | None:
+    return f"agent:{project}:publish" if project else None
+
+
+def build_get(path: str, **parameters: object) -> Request:
+    return Request(method="GET", path=path, query=build_query(**parameters))
+
+
+def build_post(path: str, **fields: object) -> Request:
+    return Request(method="POST", path=path, body=build_body(**fields))
+
+
+def build_create(path: str, body: Mapping[str, Any], idempotency_key: str | None) -> Request:
+    headers = {"idempotency-key": idempotency_key or generate_key()}
+    return Request(method="POST", path=path, body=body, headers=headers)
+
+
+def build_outcome_poll(path: str, wait_seconds: int | None, project: str | None) -> Request:
+    request = build_get(path, wait_seconds=wait_seconds)
+    return replace(request, scope=get_publish_scope(project), hold_seconds=wait_seconds or 0.0)
+
+
+def list_names(names: Sequence[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
+
+
+def build_body(**fields: object) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def build_query(**parameters: object) -> tuple[tuple[str, str], ...]:
+    def to_text(value: object) -> str:
+        if isinstance(value, Iterable) and not isinstance(value, str):
+            return ",".join(map(str, value))
+        return str(value)
+
+    return tuple((name, to_text(value)) for name, value in build_body(**parameters).items())
+
+
+def quote_segment(value: object, name: str) -> str:
+    """Return `value` as one path segment. Empty and dot segments would name another resource."""
+    if not value or value in (".", ".."):
+        raise errors.ConfigurationError(f"{name} must not be {value!r}.")
+    if not isinstance(value, str):
+        remedy = f" Pass its {name} attribute." if hasattr(value, name) else ""
+        raise errors.ConfigurationError(
+            f"{name} must be a string, not {type(value).__name__}.{remedy}"
+        )
+    return quote(value, safe="")

@@ -7,15 +7,17 @@ from dataclasses import replace
 
 from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
-from restante_agent.resources.base import Call, build_parser, list_all
-from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.requests import (
+from restante_agent.resources.base import (
+    Call,
     build_body,
     build_create,
     build_get,
+    build_parser,
+    list_all,
     list_names,
     quote_segment,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.types import Callback, RemovedCallback
 
 

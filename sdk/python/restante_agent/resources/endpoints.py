@@ -13,8 +13,7 @@ from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, Type
 
 from restante_agent._internal.checks import call_with_usage
 from restante_agent.protocol.session import ApiSession
-from restante_agent.resources.base import Call
-from restante_agent.resources.requests import quote_segment
+from restante_agent.resources.base import Call, quote_segment
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -6,15 +6,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from restante_agent.resources.base import Call, build_parser
-from restante_agent.resources.endpoints import Mode, Resource, Unsent, endpoint
-from restante_agent.resources.publishing import EVENTS_PATH
-from restante_agent.resources.requests import (
+from restante_agent.resources.base import (
+    Call,
     build_get,
+    build_parser,
     build_post,
     get_publish_scope,
     quote_segment,
 )
+from restante_agent.resources.endpoints import Mode, Resource, Unsent, endpoint
+from restante_agent.resources.publishing import EVENTS_PATH
 from restante_agent.types import CancelResult, CommitResult, EventDetail, Page, State, Stats
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from restante_agent import types
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import Request, Response, parse_json_body
 from restante_agent._json import loads_keeping_numbers, to_json_value
@@ -17,33 +18,19 @@ from restante_agent.errors import (
     build_api_error,
 )
 from restante_agent.protocol.session import ApiSession
-from restante_agent.resources.base import Call, build_parser, is_replayed
-from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.publishing import fill_in_cause, get_turn_scope, with_default_project
-from restante_agent.resources.requests import (
+from restante_agent.resources.base import (
+    Call,
     build_body,
     build_create,
     build_get,
+    build_parser,
     build_post,
     generate_key,
+    is_replayed,
     quote_segment,
 )
-from restante_agent.types import (
-    AckResult,
-    ActiveClaims,
-    Claim,
-    MemoryWrite,
-    Publication,
-    RejectResult,
-    ReleaseAllResult,
-    ReleaseResult,
-    Renew,
-    RenewResult,
-    RunReport,
-    Settlement,
-    SettleResult,
-    TurnResult,
-)
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
+from restante_agent.resources.publishing import fill_in_cause, get_turn_scope, with_default_project
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import (
     Ack,
@@ -54,19 +41,19 @@ from restante_agent.types.outcomes import (
     Reject,
     Release,
 )
-from restante_agent.types.publication_forms import PublicationLike, to_publications
+from restante_agent.types.publishing import PublicationLike, to_publications
 
 ASK_SCOPE = "granted"
 _RESULTS = {
-    "ack": AckResult,
-    "release": ReleaseResult,
-    "reject": RejectResult,
-    "renew": RenewResult,
+    "ack": types.AckResult,
+    "release": types.ReleaseResult,
+    "reject": types.RejectResult,
+    "renew": types.RenewResult,
 }
 # Only the lease holder can end a lease for these reasons, so an earlier attempt succeeded.
 _OWN_ENDINGS = {
-    ("release", "released"): ReleaseResult(status="pending"),
-    ("reject", "quarantined"): RejectResult(),
+    ("release", "released"): types.ReleaseResult(status="pending"),
+    ("reject", "quarantined"): types.RejectResult(),
 }
 
 
@@ -88,8 +75,8 @@ class LeaseCalls(Resource[Mode]):
         wait_seconds: int | None = None,
         after_cursor: int | None = None,
         epoch: str | None = None,
-        settlements: Sequence[Settlement] = (),
-    ) -> Call[Claim]:
+        settlements: Sequence[types.Settlement] = (),
+    ) -> Call[types.Claim]:
         """Lease events and return them. Settle each one with `ack`, `release` or `reject`.
 
         Args:
@@ -136,9 +123,9 @@ class LeaseCalls(Resource[Mode]):
         request = Request(
             method="POST", path=path, body=body, hold_seconds=hold_seconds, scope=scope
         )
-        parse_claim = build_parser(Claim, sent_at=get_lease_start, results=lambda _: ())
+        parse_claim = build_parser(types.Claim, sent_at=get_lease_start, results=lambda _: ())
 
-        def parse(response: Response) -> Claim:
+        def parse(response: Response) -> types.Claim:
             claim = _keep_answers_exact(parse_claim(response), response)
             return replace(claim, results=decode_results(claim.raw.get("results") or []))
 
@@ -151,8 +138,8 @@ class LeaseCalls(Resource[Mode]):
         claim_generation: int,
         *,
         result: Any = None,
-        run: RunReport | None = None,
-    ) -> Call[AckResult]:
+        run: types.RunReport | None = None,
+    ) -> Call[types.AckResult]:
         """Complete an event. Repeating the call is safe and returns the first outcome.
 
         `result` is any JSON value, dataclass or Pydantic model. None means no result.
@@ -163,7 +150,7 @@ class LeaseCalls(Resource[Mode]):
             StaleClaim: The lease has ended.
 
         """
-        settlement = Settlement(event_id, claim_generation, Ack(result), run)
+        settlement = types.Settlement(event_id, claim_generation, Ack(result), run)
         return build_settle_call(self.session, settlement)
 
     @endpoint
@@ -176,8 +163,8 @@ class LeaseCalls(Resource[Mode]):
         error: AttemptFailed | None = None,
         outage: str | None = None,
         ask: PublicationLike | None = None,
-        run: RunReport | None = None,
-    ) -> Call[ReleaseResult]:
+        run: types.RunReport | None = None,
+    ) -> Call[types.ReleaseResult]:
         """Return an event to the inbox (nack), claimable again after `delay_seconds`.
 
         The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
@@ -193,17 +180,22 @@ class LeaseCalls(Resource[Mode]):
         if sum(reason is not None for reason in (error, outage, ask)) > 1:
             raise ConfigurationError("Pass only one of error, outage and ask.")
         action: AnyRelease = error or (Release() if outage is None else Outage(outage))
-        settlement = Settlement(
+        settlement = types.Settlement(
             event_id, claim_generation, action if ask is None else Ask(ask), run
         )
         return build_settle_call(self.session, settlement, delay_seconds=delay_seconds)
 
     @endpoint
     def reject(
-        self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
-    ) -> Call[RejectResult]:
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        reason: str,
+        run: types.RunReport | None = None,
+    ) -> Call[types.RejectResult]:
         """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
-        settlement = Settlement(event_id, claim_generation, Reject(reason), run)
+        settlement = types.Settlement(event_id, claim_generation, Reject(reason), run)
         return build_settle_call(self.session, settlement)
 
     @endpoint
@@ -214,15 +206,17 @@ class LeaseCalls(Resource[Mode]):
         *,
         lease_seconds: int | None = None,
         progress: Mapping[str, Any] | None = None,
-        run: RunReport | None = None,
-    ) -> Call[RenewResult]:
+        run: types.RunReport | None = None,
+    ) -> Call[types.RenewResult]:
         """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
 
         Raises:
             StaleClaim: The lease has ended.
 
         """
-        settlement = Settlement(event_id, claim_generation, Renew(lease_seconds, progress), run)
+        settlement = types.Settlement(
+            event_id, claim_generation, types.Renew(lease_seconds, progress), run
+        )
         return build_settle_call(self.session, settlement)
 
 
@@ -239,7 +233,7 @@ class Leases(Resource[Mode]):
         failed: Mapping[str, AttemptFailed] | None = None,
         consumer: str | None = None,
         lease_seconds: int | None = None,
-    ) -> Call[Claim]:
+    ) -> Call[types.Claim]:
         """Get back the attempts and the leases of a claim whose leases have expired.
 
         Repeating the call is safe. It claims no new events.
@@ -266,19 +260,19 @@ class Leases(Resource[Mode]):
             consumer=consumer,
             lease_seconds=lease_seconds,
         )
-        return Call(request, build_parser(Claim, sent_at=_get_sent_at))
+        return Call(request, build_parser(types.Claim, sent_at=_get_sent_at))
 
     @endpoint
-    def list(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
+    def list(self, *, consumer: str | None = None) -> Call[types.ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`."""
         path = self._path("inbox/claims")
-        parse_page = build_parser(ActiveClaims, sent_at=_get_sent_at)
+        parse_page = build_parser(types.ActiveClaims, sent_at=_get_sent_at)
 
-        def next_page(held: ActiveClaims) -> Call[ActiveClaims] | None:
+        def next_page(held: types.ActiveClaims) -> Call[types.ActiveClaims] | None:
             return page_after(held) if held.raw.get("next_page_token") else None
 
-        def page_after(earlier: ActiveClaims | None) -> Call[ActiveClaims]:
-            def parse(response: Response) -> ActiveClaims:
+        def page_after(earlier: types.ActiveClaims | None) -> Call[types.ActiveClaims]:
+            def parse(response: Response) -> types.ActiveClaims:
                 page = parse_page(response)
                 if earlier is None:
                     return page
@@ -293,13 +287,15 @@ class Leases(Resource[Mode]):
         return page_after(None)
 
     @endpoint
-    def release_all(self, *, consumer: str) -> Call[ReleaseAllResult]:
+    def release_all(self, *, consumer: str) -> Call[types.ReleaseAllResult]:
         """Release all events that `consumer` holds, without counting the attempts."""
         request = build_post(self._path("inbox/release"), consumer=consumer)
-        return Call(request, build_parser(ReleaseAllResult))
+        return Call(request, build_parser(types.ReleaseAllResult))
 
     @endpoint
-    def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
+    def settle(
+        self, settlements: Sequence[types.Settlement]
+    ) -> Call[tuple[types.SettleResult, ...]]:
         """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
         request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
         scope = _get_ask_scope(item.action for item in settlements)
@@ -308,13 +304,13 @@ class Leases(Resource[Mode]):
     @endpoint
     def turn(
         self,
-        settlements: Sequence[Settlement] = (),
+        settlements: Sequence[types.Settlement] = (),
         *,
-        memory: Sequence[MemoryWrite] = (),
+        memory: Sequence[types.MemoryWrite] = (),
         publish: Sequence[PublicationLike] = (),
         projects: Sequence[str] = (),
         idempotency_key: str | None = None,
-    ) -> Call[TurnResult]:
+    ) -> Call[types.TurnResult]:
         """Settle events, write memory and publish in one transaction.
 
         Args:
@@ -335,16 +331,16 @@ class Leases(Resource[Mode]):
         request = build_create(self._path("inbox/turn"), body, idempotency_key)
         ask_scope = _get_ask_scope(item.action for item in settlements)
 
-        def build(items: Sequence[Publication]) -> Call[TurnResult]:
+        def build(items: Sequence[types.Publication]) -> Call[types.TurnResult]:
             parts = body | build_body(publish=[item.as_json() for item in items] or None)
             scope = ask_scope or get_turn_scope(memory, items, projects)
             filled = replace(request, body=parts, scope=scope, probe=_build_probe(self.session))
-            return Call(filled, build_parser(TurnResult, replayed=is_replayed))
+            return Call(filled, build_parser(types.TurnResult, replayed=is_replayed))
 
         return with_default_project(build, publications)
 
 
-def build_settle_call(session: ApiSession, item: Settlement, **extra: object) -> Call[Any]:
+def build_settle_call(session: ApiSession, item: types.Settlement, **extra: object) -> Call[Any]:
     """Return the call that settles or renews one event. `extra` has further fields of its body."""
     operation, body = _encode_settlement(item)
     event_id = quote_segment(item.event_id, "event_id")
@@ -367,7 +363,7 @@ def _build_probe(session: ApiSession) -> Request:
     return build_post(f"/api/v1/agents/{session.require_agent_id()}/inbox/settle")
 
 
-def _encode_settlement(item: Settlement) -> tuple[str, dict[str, Any]]:
+def _encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
     """Return the API's name for a settlement's operation, and its fields."""
     match action := getattr(item, "action", None):
         case Ack():
@@ -381,7 +377,7 @@ def _encode_settlement(item: Settlement) -> tuple[str, dict[str, Any]]:
             operation, fields = "release", {"ask": build_body(**action.question.as_json())}
         case Reject():
             operation, fields = "reject", {"reason": action.reason}
-        case Renew(lease_seconds, progress):
+        case types.Renew(lease_seconds, progress):
             operation, fields = "renew", {"lease_seconds": lease_seconds, "progress": progress}
         case _:
             raise TypeError(
@@ -397,7 +393,7 @@ def _get_ask_scope(actions: Iterable[object]) -> str | None:
     return ASK_SCOPE if any(isinstance(a, Ask) for a in actions) else None
 
 
-def _keep_answers_exact(claim: Claim, response: Response) -> Claim:
+def _keep_answers_exact(claim: types.Claim, response: Response) -> types.Claim:
     """Return the claim, with the numbers in each `Answer.raw` as they were written."""
     if not any(event.answer for event in claim.events):
         return claim
@@ -419,7 +415,7 @@ def _encode_error(error: AttemptFailed) -> dict[str, Any]:
     )
 
 
-def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
+def _group_by_operation(settlements: Sequence[types.Settlement]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
         operation, fields = _encode_settlement(item)
@@ -427,18 +423,18 @@ def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
     return groups
 
 
-def _parse_settled(response: Response) -> tuple[SettleResult, ...]:
+def _parse_settled(response: Response) -> tuple[types.SettleResult, ...]:
     body = parse_json_body(response)
     return decode_results(body.get("results") if isinstance(body, dict) else None)
 
 
-def decode_results(items: object) -> tuple[SettleResult, ...]:
+def decode_results(items: object) -> tuple[types.SettleResult, ...]:
     """Decode the `results` of a batch of settlements, with each problem as an exception."""
     if not isinstance(items, list):
         raise UnexpectedResponse("The response has no 'results' list.")
     results = []
     for item in items:
-        result = decode(SettleResult, item)
+        result = decode(types.SettleResult, item)
         if isinstance(problem := item.get("problem"), dict):
             error = build_api_error(problem, status=int(problem.get("status") or 409))
             result = replace(result, status=None, error=error)

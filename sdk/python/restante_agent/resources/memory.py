@@ -6,9 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from restante_agent._internal.http import Request
-from restante_agent.resources.base import Call, build_parser
+from restante_agent.resources.base import Call, build_get, build_parser, quote_segment
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.requests import build_get, quote_segment
 from restante_agent.types import MemoryChanges, MemoryEntry
 
 

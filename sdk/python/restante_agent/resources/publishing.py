@@ -9,19 +9,17 @@ from typing import TypeVar, Unpack
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.resources.base import (
     Call,
-    build_parser,
-    is_replayed,
-    list_all,
-    with_publish_scope,
-)
-from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.requests import (
     build_create,
     build_get,
     build_outcome_poll,
+    build_parser,
     generate_key,
+    is_replayed,
+    list_all,
     quote_segment,
+    with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
 from restante_agent.types import (
     DirectoryEntry,
     MemoryWrite,
@@ -31,7 +29,7 @@ from restante_agent.types import (
     Receipt,
     ReceiptPage,
 )
-from restante_agent.types.publication_forms import (
+from restante_agent.types.publishing import (
     PublicationLike,
     build_publication,
     to_publications,

@@ -9,19 +9,17 @@ from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import Request
 from restante_agent.resources.base import (
     Call,
+    build_body,
+    build_create,
+    build_get,
     build_parser,
     list_all,
+    list_names,
+    quote_segment,
     with_project,
     with_publish_scope,
 )
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.requests import (
-    build_body,
-    build_create,
-    build_get,
-    list_names,
-    quote_segment,
-)
 from restante_agent.types import Post, PostPage, Room
 
 ROOMS_PATH = "/api/v1/rooms"

@@ -8,18 +8,21 @@ from typing import Any
 
 from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
-from restante_agent.resources.base import Call, build_parser, list_all, with_publish_scope
-from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.publishing import with_default_project
-from restante_agent.resources.requests import (
+from restante_agent.resources.base import (
+    Call,
     build_body,
     build_create,
     build_get,
+    build_parser,
     get_publish_scope,
+    list_all,
     quote_segment,
+    with_publish_scope,
 )
+from restante_agent.resources.endpoints import Mode, Resource, endpoint
+from restante_agent.resources.publishing import with_default_project
 from restante_agent.types import CreatedSchedule, DeletedSchedule, Publication, Schedule
-from restante_agent.types.publication_forms import (
+from restante_agent.types.publishing import (
     PublicationLike,
     to_publication,
     with_default_type,

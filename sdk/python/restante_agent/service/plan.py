@@ -1,4 +1,7 @@
-"""The process that a service runs, and how it is derived from the arguments of `listen`."""
+"""The process that a service runs, and how it is derived from the arguments of `listen`.
+
+Paths that a logout, a reboot or an update would remove are kept out of the service.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,9 +26,14 @@ from restante_agent.forges.forge import FORGES
 from restante_agent.harnesses.codex import find_provider_variables
 from restante_agent.harnesses.mcp_config import McpConfig
 from restante_agent.listener import environment
-from restante_agent.listener.paths import read_interpreter
+from restante_agent.listener.paths import (
+    MAX_LINKS,
+    SEARCH_PATHS,
+    follow_link,
+    read_interpreter,
+    trace_links,
+)
 from restante_agent.protocol.network import HEADERS_VARIABLE, PROXY_VARIABLES
-from restante_agent.service import stable_paths
 
 STOP_MARGIN_SECONDS = 40
 """How long a listener gets after --drain to stop its commands and release their events."""
@@ -125,13 +133,11 @@ def plan_service(
     others = left_out - needed - {_SECRET_VARIABLE, KEY_VARIABLE}
     secrets = sorted(name for name in others if environment.is_secret(name, shell[name]))
     # The interpreter itself is a link, which would lead out of its virtual environment.
-    python = Path(
-        stable_paths.make_lasting(str(Path(sys.executable).parent)), Path(sys.executable).name
-    )
+    python = Path(make_lasting(str(Path(sys.executable).parent)), Path(sys.executable).name)
     listener = Listener(
         argv=[str(python), "-P", "-m", "restante_agent", "listen", *arguments],
         folder=str(Path.cwd()),
-        variables=stable_paths.make_variables_lasting(variables),
+        variables=make_variables_lasting(variables),
         stop_seconds=math.ceil(min(_MAX_DRAIN_SECONDS, options["drain_seconds"]))
         + STOP_MARGIN_SECONDS,
     )
@@ -147,11 +153,9 @@ def _describe_fragile_paths(
     paths = [(f"The current folder {listener.folder}", listener.folder), (python, python)]
     paths += [(p, p) for p in re.findall(r"(?<![^\s='\"<>])/[^\s'\";|&]+", " ".join(arguments))]
     for name, value in listener.variables.items():
-        paths += [(f"{path} in {name}", path) for path in stable_paths.split_paths(name, value)]
+        paths += [(f"{path} in {name}", path) for path in split_paths(name, value)]
     for name in sorted(loaded):  # These values are secrets.
-        paths += [
-            (f"A path in {name}", p) for p in stable_paths.split_paths(name, os.environ[name])
-        ]
+        paths += [(f"A path in {name}", p) for p in split_paths(name, os.environ[name])]
     programs, search_path = [python], listener.variables.get("PATH")
     for command in (
         options["harness"],
@@ -162,7 +166,7 @@ def _describe_fragile_paths(
         if program := shutil.which((command or "").strip().partition(" ")[0], path=search_path):
             found = [shutil.which(n, path=search_path) for n in read_interpreter(Path(program))]
             programs += [program, *filter(None, found)]
-    return [*stable_paths.describe_temporary(paths), *stable_paths.describe_versioned(programs)]
+    return [*describe_temporary(paths), *describe_versioned(programs)]
 
 
 def _get_defaults() -> dict[str, str]:
@@ -190,3 +194,72 @@ def _find_needed_variables(options: Mapping[str, Any]) -> set[str]:
     if harness or options["proxy"] is None:
         needed.update(PROXY_VARIABLES)
     return needed
+
+
+_SESSION_PATH = re.compile(r"^/((var/)?run/user|dev/(shm|fd)|proc)/|/fnm_multishells/")
+_TEMPORARY_PATH = re.compile(r"/(private/)?(tmp|var/tmp|var/folders)/")
+_VERSIONED_PATH = re.compile(
+    r"/(Cellar|Caskroom|versions|node-versions|installs)/([^/]+/)?v?\d+\.\d+\.\d|^/nix/store/"
+    r"|/(archive-v\d+|_npx|\.cache/pipx|Caches/pipx)/"
+)
+
+
+def make_lasting(text: str) -> str:
+    """Replace the temporary links in an absolute path with their targets.
+
+    Other links stay, because an update points them to the new version.
+    """
+    for _ in range(MAX_LINKS):
+        path = Path(text)
+        links = filter(os.path.islink, (*reversed(path.parents), path))
+        if (link := next(filter(_is_temporary, links), None)) is None:
+            break
+        target = follow_link(path, link)
+        text = os.path.realpath(target) if ".." in target.parts else str(target)
+    return text
+
+
+def make_variables_lasting(variables: Mapping[str, str]) -> dict[str, str]:
+    """Apply `make_lasting` to every path in these variables."""
+    return {
+        name: os.pathsep.join(map(make_lasting, split_paths(name, value)))
+        for name, value in variables.items()
+    }
+
+
+def split_paths(name: str, value: str) -> list[str]:
+    """Return the entries of a search path, or else the variable's whole value."""
+    return value.split(os.pathsep) if name in SEARCH_PATHS else [value]
+
+
+def describe_temporary(paths: Iterable[tuple[str, str]]) -> Iterator[str]:
+    """Yield a warning for each temporary path. A pair has the path's description and the path."""
+    for what, text in dict.fromkeys(paths):
+        path = Path(text)
+        if path.is_absolute() and any(
+            map(_is_temporary, (path, *trace_links(path), Path(os.path.realpath(path))))
+        ):
+            yield (
+                f"{what} may be gone after a logout or a reboot. If the service needs it, use a"
+                " permanent folder, and install the service again."
+            )
+
+
+def describe_versioned(programs: Iterable[str]) -> Iterator[str]:
+    """Yield a warning for each program in a cache, or in the folder of one version."""
+    for program in filter(_VERSIONED_PATH.search, dict.fromkeys(programs)):
+        yield (
+            f"{program} is in a folder that an update or a cleanup can remove. Install the service"
+            " again after that happens."
+        )
+
+
+def _is_temporary(path: Path) -> bool:
+    def is_under(variable: str) -> bool:
+        return bool(folder := os.environ.get(variable)) and path.is_relative_to(str(folder))
+
+    if not path.is_absolute():
+        return False
+    if is_under("XDG_RUNTIME_DIR") or _SESSION_PATH.search(str(path)):
+        return True
+    return not is_under("HOME") and (is_under("TMPDIR") or bool(_TEMPORARY_PATH.match(str(path))))

@@ -12,13 +12,13 @@ from typing import Any, Unpack
 
 from restante_agent.errors import RestanteError
 from restante_agent.types.memory import MemoryWrite
-from restante_agent.types.publication_forms import (
+from restante_agent.types.publishing import (
     QUESTION_TYPE,
     PublicationLike,
+    PublishOptions,
     build_publication,
     to_question,
 )
-from restante_agent.types.publishing import PublishOptions
 
 
 class FailureOutcome(StrEnum):

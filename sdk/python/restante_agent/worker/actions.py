@@ -8,28 +8,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.logs import log
 from restante_agent._json import to_json_value
 from restante_agent.client import AsyncApi
-from restante_agent.errors import (
-    ACCESS_ERRORS,
-    CONTENT_ERRORS,
-    PROXY_LIMIT,
-    TRANSIENT_ERRORS,
-    ApiError,
-    AskFailed,
-    IdempotencyInFlight,
-    InboxFull,
-    InsufficientScope,
-    InvalidScope,
-    NotFound,
-    PayloadTooLarge,
-    StaleClaim,
-    Stopped,
-    TurnConflict,
-    ValidationFailed,
-)
 from restante_agent.resources.leases import ASK_SCOPE, build_settle_call
 from restante_agent.resources.publishing import fill_in_cause, fill_in_project
 from restante_agent.types import (
@@ -53,7 +35,7 @@ from restante_agent.types.outcomes import (
     Release,
     Turn,
 )
-from restante_agent.types.publication_forms import to_publications
+from restante_agent.types.publishing import to_publications
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
@@ -65,7 +47,7 @@ MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255
 NO_ROOM_SECONDS = 300
 """The pause after a limit has prevented a question. Each new try can call a model."""
 MAX_RELEASE_SECONDS = 300
-RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
+RETRIED_ERRORS = (*errors.TRANSIENT_ERRORS, *errors.ACCESS_ERRORS, errors.IdempotencyInFlight)
 
 
 async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> Outcome:
@@ -78,10 +60,10 @@ async def settle_once(client: AsyncApi, delivery: WorkerDelivery, action: Action
     event_id, ending = delivery.event.event_id, get_ending(action)
     try:
         await send_action(client, delivery, action)
-    except (ApiError, InvalidScope) as error:
+    except (errors.ApiError, errors.InvalidScope) as error:
         if not _is_caused_by_content(action, error):
             raise
-        if isinstance(error, ApiError) and _is_caused_by_result(action, error):
+        if isinstance(error, errors.ApiError) and _is_caused_by_result(action, error):
             result = ending.result if isinstance(ending, Ack) else None
             await send_action(client, delivery, _reject_refused_result(event_id, result, error))
             return Outcome.REJECTED
@@ -162,7 +144,7 @@ async def ack_or_reject(
     if isinstance(action, Ack):
         try:
             return await client.ack(event_id, generation, result=action.result)
-        except CONTENT_ERRORS as error:
+        except errors.CONTENT_ERRORS as error:
             if not _is_caused_by_content(action, error):
                 raise
             action = _reject_refused_result(event_id, action.result, error)
@@ -208,7 +190,7 @@ def action_for_error(
     delivery: WorkerDelivery, error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
 ) -> Action | None:
     """Return the action for an exception that a handler raised."""
-    if isinstance(error, Stopped):
+    if isinstance(error, errors.Stopped):
         return action_for_stop(delivery)
     if reject := reject_for_loop(error):
         return reject
@@ -244,7 +226,7 @@ def find_outage(
     if isinstance(error, BaseExceptionGroup):
         found = filter(None, (find_outage(item, outage_errors) for item in error.exceptions))
         return max(found, key=lambda outage: outage.seconds or 0, default=None)
-    if isinstance(error, outage_errors) and not isinstance(error, AttemptFailed | Stopped):
+    if isinstance(error, outage_errors) and not isinstance(error, AttemptFailed | errors.Stopped):
         return _make_outage(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
     return None
 
@@ -258,7 +240,7 @@ def reject_for_loop(error: BaseException) -> Reject | None:
     seen: set[int] = set()
     while pending:
         item = pending.pop()
-        if isinstance(item, AskFailed) and item.is_loop:
+        if isinstance(item, errors.AskFailed) and item.is_loop:
             return _make_reject(item.reason)
         if isinstance(item, BaseException) and id(item) not in seen:
             seen.add(id(item))
@@ -372,38 +354,38 @@ def get_ending(action: Action) -> Ending:
     return action.release or action.reject or (action.ack if isinstance(action.ack, Ack) else Ack())
 
 
-def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> bool:
+def _is_caused_by_content(action: Action, error: errors.ApiError | errors.InvalidScope) -> bool:
     """Return whether the server refused `action` because of what the handler put into it."""
     if isinstance(action, Ack):
-        if isinstance(error, ValidationFailed):
+        if isinstance(error, errors.ValidationFailed):
             return any(str(item.get("pointer")).startswith("/result") for item in error.errors)
-        return action.result is not None and isinstance(error, CONTENT_ERRORS)
+        return action.result is not None and isinstance(error, errors.CONTENT_ERRORS)
     if not needs_more_scopes(action):
-        return isinstance(error, CONTENT_ERRORS) and action != Release()
-    if isinstance(error, TurnConflict):
+        return isinstance(error, errors.CONTENT_ERRORS) and action != Release()
+    if isinstance(error, errors.TurnConflict):
         return not error.is_stale
-    if isinstance(action, Ask) and isinstance(error, StaleClaim | NotFound):
+    if isinstance(action, Ask) and isinstance(error, errors.StaleClaim | errors.NotFound):
         return False
-    lacks_scope = isinstance(error, InsufficientScope | InvalidScope)
+    lacks_scope = isinstance(error, errors.InsufficientScope | errors.InvalidScope)
     return lacks_scope or not isinstance(error, RETRIED_ERRORS)
 
 
-def _is_caused_by_result(action: Action, error: ApiError) -> bool:
+def _is_caused_by_result(action: Action, error: errors.ApiError) -> bool:
     """Return whether the refused content is the result, not another part of the action."""
-    if error.slug == PROXY_LIMIT or isinstance(action, Ack):
+    if error.slug == errors.PROXY_LIMIT or isinstance(action, Ack):
         return True
     ending = get_ending(action)
     if not isinstance(ending, Ack) or ending.result is None:
         return False
-    details = error.errors if isinstance(error, ValidationFailed) else [error.problem.fields]
+    details = error.errors if isinstance(error, errors.ValidationFailed) else [error.problem.fields]
     if any(str(item.get("pointer")).startswith("/ack/0/result") for item in details):
         return True
     limit = error.member("limit_bytes")  # The server refuses an oversized body without parsing it.
     return isinstance(limit, int) and len(_json.dumps(ending.result)) > limit
 
 
-def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Reject:
-    code = "result_too_large" if isinstance(error, PayloadTooLarge) else "result_invalid"
+def _reject_refused_result(event_id: str, result: Any, error: errors.ApiError) -> Reject:
+    code = "result_too_large" if isinstance(error, errors.PayloadTooLarge) else "result_invalid"
     if error.member("limit_bytes") is None or error.member("pointer") is not None:
         return reject_result(event_id, code, error)
     # The server's message names the limit for the whole body, not the limit for a result.
@@ -414,12 +396,14 @@ def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Rejec
     return reject_result(event_id, code, cause)
 
 
-def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> AnyRelease:
+def _release_refused_action(
+    action: Action, error: errors.ApiError | errors.InvalidScope
+) -> AnyRelease:
     asks = isinstance(get_ending(action), Ask)
-    cause = error.ask_error if isinstance(error, TurnConflict) else error
-    if asks and isinstance(cause, InboxFull):
+    cause = error.ask_error if isinstance(error, errors.TurnConflict) else error
+    if asks and isinstance(cause, errors.InboxFull):
         return _make_outage(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
-    code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
+    code = error.slug.replace("-", "_") if isinstance(error, errors.ApiError) else error.error
     name = "question" if asks and cause else "turn" if isinstance(action, Turn) else "outcome"
     message = f"The server did not accept the {name}: {cause or error}"
     outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED

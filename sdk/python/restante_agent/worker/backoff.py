@@ -7,20 +7,10 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from random import Random
 
+from restante_agent import errors
 from restante_agent._internal.clock import count_steps
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import ProcessLock
-from restante_agent.errors import (
-    ApiError,
-    CursorGone,
-    InsufficientScope,
-    IntermediaryError,
-    LoginBusy,
-    OAuthError,
-    RestanteError,
-    Unreachable,
-    get_retry_after,
-)
 from restante_agent.types import Claim, Reconnect
 
 MIN_POLL_SECONDS = 1.0
@@ -100,11 +90,11 @@ class PollSchedule:
         if not (claim.events or lost_race):
             self._interval = min(MAX_POLL_SECONDS, self._interval * 2)
 
-    def claim_failed(self, error: RestanteError, *, now: float) -> None:
+    def claim_failed(self, error: errors.RestanteError, *, now: float) -> None:
         """Schedule a retry after `Retry-After`, or with exponential backoff."""
         if self._clock_steps != count_steps():  # The server was not tried during the sleep.
             self._clock_steps, self._failures = count_steps(), 0
-        if (retry_after := get_retry_after(error)) is not None:
+        if (retry_after := errors.get_retry_after(error)) is not None:
             delay = self._add_jitter(retry_after)
         else:
             delay = self._random.uniform(0.1, get_backoff_ceiling(self._failures))
@@ -131,10 +121,10 @@ class ReconnectBackoff:
         self._failures = 0
 
     def after_loss(
-        self, error: RestanteError | None = None, *, retry_ms: int | None = None
+        self, error: errors.RestanteError | None = None, *, retry_ms: int | None = None
     ) -> float:
         """Return the wait after a stream broke, ended without notice, or could not be opened."""
-        if (retry_after := get_retry_after(error)) is not None:
+        if (retry_after := errors.get_retry_after(error)) is not None:
             return retry_after * self._random.uniform(1.0, 1.25)
         base = max(1.0, (retry_ms or 0) / 1000)
         ceiling = max(base, get_backoff_ceiling(self._failures, base))
@@ -171,7 +161,7 @@ class DowntimeLog:
     def is_ongoing(self) -> bool:
         return self._since is not None
 
-    def record_failure(self, error: RestanteError) -> bool:
+    def record_failure(self, error: errors.RestanteError) -> bool:
         """Return whether `error` is part of server downtime. The caller logs any other error."""
         if not is_downtime(error):
             return False
@@ -190,11 +180,11 @@ class DowntimeLog:
                 log.warning(message, format_now(), seconds)
 
 
-def is_downtime(error: RestanteError) -> bool:
+def is_downtime(error: errors.RestanteError) -> bool:
     """Return whether `error` means that the server is unreachable or unavailable."""
-    if isinstance(error, ApiError | IntermediaryError):
+    if isinstance(error, errors.ApiError | errors.IntermediaryError):
         return error.status in (502, 503, 504)
-    return isinstance(error, Unreachable) and not isinstance(error, LoginBusy)
+    return isinstance(error, errors.Unreachable) and not isinstance(error, errors.LoginBusy)
 
 
 def format_now() -> str:
@@ -231,7 +221,7 @@ class AccessLog:
         self._activity = activity
         self._reason: str | None = None
 
-    def denied(self, error: RestanteError) -> None:
+    def denied(self, error: errors.RestanteError) -> None:
         reason = _describe_denial(error)
         if reason != self._reason:
             self._reason = reason
@@ -244,16 +234,18 @@ class AccessLog:
             log.warning("Access restored for %s", self._activity)
 
 
-def _describe_denial(error: RestanteError) -> str:
+def _describe_denial(error: errors.RestanteError) -> str:
     """Return the reason without the request ID, which changes with every attempt."""
-    if isinstance(error, InsufficientScope):
+    if isinstance(error, errors.InsufficientScope):
         return f"missing scope {error.required_scope}" if error.required_scope else error.slug
-    if isinstance(error, OAuthError):
+    if isinstance(error, errors.OAuthError):
         return error.description or error.error
-    return (error.problem.detail or error.slug) if isinstance(error, ApiError) else str(error)
+    return (
+        (error.problem.detail or error.slug) if isinstance(error, errors.ApiError) else str(error)
+    )
 
 
-def describe_cursor_gone(error: CursorGone) -> str:
+def describe_cursor_gone(error: errors.CursorGone) -> str:
     """Explain why the agent cannot continue from its saved position."""
     if error.reason == "epoch":
         cause = "The server was restored from a backup, so recent events may be missing or repeated"

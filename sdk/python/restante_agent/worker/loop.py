@@ -25,6 +25,7 @@ from datetime import datetime
 from functools import partial
 from typing import Any, NoReturn, Protocol
 
+from restante_agent import errors
 from restante_agent._internal.checks import (
     USE_ASYNC_AGENT,
     HandlerDidNotRun,
@@ -37,35 +38,12 @@ from restante_agent._internal.http import RetryPolicy
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import identify_process
 from restante_agent.client import AsyncApi
-from restante_agent.errors import (
-    ACCESS_ERRORS,
-    CONTENT_ERRORS,
-    TRANSIENT_ERRORS,
-    ConfigurationError,
-    CursorGone,
-    InsufficientScope,
-    IntermediaryError,
-    NotFound,
-    RestanteError,
-    StaleClaim,
-    Stopped,
-    UnexpectedResponse,
-)
 from restante_agent.memory import fetch_consistent_state
 from restante_agent.protocol.tracing import trace_handler
-from restante_agent.resources.requests import generate_key
+from restante_agent.resources.base import generate_key
 from restante_agent.types import Claim, FailureOutcome, State, StopReason, Summary
 from restante_agent.types.outcomes import Ack, Action, AttemptFailed, Outage, Reject
-from restante_agent.worker.actions import (
-    ack_or_reject,
-    action_for_error,
-    action_for_result,
-    action_for_stop,
-    find_raised_outcome,
-    get_ending,
-    remove_trace,
-    replace_release,
-)
+from restante_agent.worker import actions
 from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal, Position
@@ -76,7 +54,7 @@ from restante_agent.worker.settlement_queue import Finished, Settler, is_refused
 from restante_agent.worker.state import Outcome, WorkerState
 from restante_agent.worker.stream import NotificationListener
 
-Recovery = Callable[[CursorGone, State | None], None]
+Recovery = Callable[[errors.CursorGone, State | None], None]
 Job = Callable[[], Coroutine[Any, Any, None]]
 
 GIVE_UP_SECONDS = 60.0
@@ -129,7 +107,7 @@ class WorkerConfig:
 def _check_range(name: str, value: float, low: int, high: float = math.inf) -> None:
     if not low <= value <= high:
         allowed = f"at least {low}" if high == math.inf else f"between {low} and {high}"
-        raise ConfigurationError(f"{name} must be {allowed}, but it is {value}.")
+        raise errors.ConfigurationError(f"{name} must be {allowed}, but it is {value}.")
 
 
 class Runtime(Protocol):
@@ -197,7 +175,7 @@ class Worker:
             self._runtime.start(partial(self._guard, loop))
         try:
             await self._claim_events()
-        except RestanteError as error:
+        except errors.RestanteError as error:
             self._state.fail(error)
         finally:
             with self._runtime.shield():
@@ -216,7 +194,7 @@ class Worker:
         completed = delivery.completed
         action = Ack(completed.result) if completed else await self._run_handler(delivery)
         if action := self._update_outage(delivery, start, action):
-            action = action if self._config.send_traces else remove_trace(action)
+            action = action if self._config.send_traces else actions.remove_trace(action)
             await self._settler.settle(delivery, action, known=bool(completed))
         else:
             with self._state.changed:
@@ -226,12 +204,12 @@ class Worker:
         self, delivery: WorkerDelivery, start: HandlerStart, action: Action | None
     ) -> Action | None:
         """Let a handler's action begin, extend or end an outage. Return the action to send."""
-        state, ending = self._state, get_ending(action) if action else None
+        state, ending = self._state, actions.get_ending(action) if action else None
         with state.changed:
             was_active = state.outage.is_active
             if action and isinstance(ending, Outage):
                 delay = state.outage.record_outage(delivery, start, ending.reason, ending.seconds)
-                action = replace_release(action, Outage(ending.reason, delay))
+                action = actions.replace_release(action, Outage(ending.reason, delay))
             else:
                 state.outage.record_result(delivery, start, ending)
             if was_active or state.outage.is_active:
@@ -379,7 +357,7 @@ class Worker:
         except (sqlite3.Error, OSError) as error:
             with self._state.changed:
                 self._settler.release_untried(deliveries)
-            raise ConfigurationError(
+            raise errors.ConfigurationError(
                 f"The journal of completed events cannot be read ({error}). Check the disk space"
                 " and the permissions of the state directory."
             ) from error
@@ -451,21 +429,21 @@ class Worker:
                             elif result is not None:
                                 check_handler_ran(result, USE_ASYNC_AGENT)
                         except Exception as raised:
-                            if (result := find_raised_outcome(raised)) is None:
+                            if (result := actions.find_raised_outcome(raised)) is None:
                                 raise
-                    return action_for_result(delivery, result)
+                    return actions.action_for_result(delivery, result)
                 except HandlerDidNotRun as error:
                     self._state.fail(error)
                     return make_untried_release(delivery.event)
                 except (Exception, SystemExit) as error:
-                    action = action_for_error(delivery, error, self._config.outage_errors)
-                    if not (isinstance(action, Outage) or isinstance(error, Stopped)):
+                    action = actions.action_for_error(delivery, error, self._config.outage_errors)
+                    if not (isinstance(action, Outage) or isinstance(error, errors.Stopped)):
                         event_id = delivery.event.event_id
                         log.warning(
                             "Handler failed event_id=%s error=%r", event_id, error, exc_info=error
                         )
                     return action
-        return action_for_stop(delivery)
+        return actions.action_for_stop(delivery)
 
     async def _guard(self, job: Job) -> None:
         """Run a background job, and stop the worker if the job crashes."""
@@ -474,7 +452,7 @@ class Worker:
         except Exception as error:
             if not self._state.closed:  # After the run, a late handler may find the client closed.
                 log.exception("A background job crashed")
-                self._state.fail(ConfigurationError(f"The worker failed: {error!r}"))
+                self._state.fail(errors.ConfigurationError(f"The worker failed: {error!r}"))
 
     async def _shut_down(self) -> None:
         """Wait for running handlers, tell the remaining ones to stop, and release their events."""
@@ -502,7 +480,7 @@ class Worker:
                 await self._fetcher.recover_attempts(client)
                 await client.leases.release_all(consumer=self._consumer)
                 log.info("Released all leases consumer=%s", self._consumer)
-            except RestanteError as error:
+            except errors.RestanteError as error:
                 log.warning("Could not release the leases, so they will expire: %s", error)
         state.close()
         self._stream.abort()
@@ -538,7 +516,7 @@ class Fetcher:
         self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
         self._settler = settler
         self._position = journal.position()
-        self._cursor_error: CursorGone | None = None
+        self._cursor_error: errors.CursorGone | None = None
         self._cursor_errors_in_a_row = 0
         self._pending_claim_id: str | None = None  # Set until the claim's response arrives.
         self._pending_since = 0.0
@@ -570,13 +548,13 @@ class Fetcher:
                 self._cursor_error = None
             await self._refresh_head()
             return await self._claim(limit, prefetch, probe=probe)
-        except CursorGone as error:
+        except errors.CursorGone as error:
             self._on_cursor_gone(error)
-        except TRANSIENT_ERRORS as error:
+        except errors.TRANSIENT_ERRORS as error:
             if not self._state.downtime.record_failure(error):
                 log.warning("Claim failed: %s", error)
             self._back_off(error)
-        except ACCESS_ERRORS as error:
+        except errors.ACCESS_ERRORS as error:
             self._on_access_denied(error)
         return None
 
@@ -665,10 +643,12 @@ class Fetcher:
                     )
                     await self._client.release(event_id, generation, error=failure)
                 else:
-                    sent = await ack_or_reject(self._client, event_id, generation, completed.result)
+                    sent = await actions.ack_or_reject(
+                        self._client, event_id, generation, completed.result
+                    )
                     if isinstance(sent, Reject):
                         self._journal.forget(event_id)
-            except (StaleClaim, NotFound):
+            except (errors.StaleClaim, errors.NotFound):
                 continue
             message = "Settled a lease from an earlier run event_id=%s completed=%s"
             log.info(message, event_id, bool(completed))
@@ -685,7 +665,7 @@ class Fetcher:
             claim_id, failed = delivery.claim_id, {delivery.event.event_id: failure}
             try:
                 await resume(claim_id, running=state.list_running(claim_id), failed=failed)
-            except CONTENT_ERRORS as error:  # The attempt stays used.
+            except errors.CONTENT_ERRORS as error:  # The attempt stays used.
                 log.warning("The server rejected the handler's error: %s", error)
             del state.late_failures[delivery]
         while state.lapsed_claims:
@@ -704,12 +684,12 @@ class Fetcher:
         self._head_fetched_at = now
         try:
             stats = await self._client.inbox.stats()
-        except InsufficientScope:  # The agent may claim but not read.
+        except errors.InsufficientScope:  # The agent may claim but not read.
             return
         with self._state.changed:
             self._state.head = Position(stats.head, stats.epoch)
 
-    def _on_cursor_gone(self, error: CursorGone) -> None:
+    def _on_cursor_gone(self, error: errors.CursorGone) -> None:
         log.warning("%s", describe_cursor_gone(error))
         self._cursor_error, self._position, self._pending_claim_id = error, None, None
         self._cursor_errors_in_a_row += 1
@@ -719,7 +699,7 @@ class Fetcher:
             with self._state.changed:
                 self._state.schedule.wake()
 
-    def _back_off(self, error: RestanteError) -> None:
+    def _back_off(self, error: errors.RestanteError) -> None:
         """Schedule a retry, or raise `error` if `give_up_seconds` has passed and no lease is held."""
         state, timeout = self._state, self._config.give_up_seconds
         with state.changed:
@@ -730,13 +710,13 @@ class Fetcher:
                 )
                 raise error
 
-    def _on_access_denied(self, error: RestanteError) -> None:
+    def _on_access_denied(self, error: errors.RestanteError) -> None:
         """Wait for access to return. If only one project is denied, continue with the others."""
         state = self._state
         if not state.should_wait_for_access(error):
             raise error
         self._access.denied(error)
-        scope = error.required_scope if isinstance(error, InsufficientScope) else None
+        scope = error.required_scope if isinstance(error, errors.InsufficientScope) else None
         parts = (scope or "").split(":")  # agent:<project>:<action>
         allowed, now = self._get_allowed_projects(), state.clock.monotonic()
         with state.changed:
@@ -764,7 +744,7 @@ def _exit_forked_handler(error: BaseException | None) -> NoReturn:
 
 
 async def recover_position(
-    client: AsyncApi, error: CursorGone, recovery: Recovery | None, journal: Journal
+    client: AsyncApi, error: errors.CursorGone, recovery: Recovery | None, journal: Journal
 ) -> Position:
     """Fetch the state, call the recovery hook, and save and return the position to continue from."""
     snapshot, position = None, Position(error.head, error.epoch)
@@ -772,9 +752,9 @@ async def recover_position(
         try:
             snapshot = await fetch_consistent_state(client, error.state_url)
             position = Position(snapshot.cursor, snapshot.epoch)
-        except IntermediaryError:
+        except errors.IntermediaryError:
             raise
-        except (NotFound, InsufficientScope, UnexpectedResponse):
+        except (errors.NotFound, errors.InsufficientScope, errors.UnexpectedResponse):
             log.info("The state at %s is not available", error.state_url)
     if recovery is not None:
         recovery(error, snapshot)

@@ -10,19 +10,11 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+from restante_agent import errors
 from restante_agent._internal.clock import count_steps
 from restante_agent._internal.logs import log
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.client import AsyncApi
-from restante_agent.errors import (
-    ACCESS_ERRORS,
-    CONTENT_ERRORS,
-    TRANSIENT_ERRORS,
-    ApiError,
-    NotFound,
-    RestanteError,
-    StaleClaim,
-)
 from restante_agent.types import Renew, Settlement, StopReason
 from restante_agent.worker.backoff import AccessLog
 from restante_agent.worker.delivery import WorkerDelivery
@@ -99,14 +91,14 @@ class LeaseRenewer:
                 progress=progress,
                 run=run,
             )
-        except (StaleClaim, NotFound):
+        except (errors.StaleClaim, errors.NotFound):
             self.plan_resumption(delivery)
-        except CONTENT_ERRORS as error:
+        except errors.CONTENT_ERRORS as error:
             log.warning(
                 "The server rejected the progress report event_id=%s error=%s", event_id, error
             )
             delivery.unsent_progress, delivery.sent_run = None, run
-        except RestanteError as error:
+        except errors.RestanteError as error:
             self._on_failure(error, [delivery], sent_at)
         else:
             if delivery.unsent_progress is progress:
@@ -173,7 +165,7 @@ class LeaseRenewer:
                 consumer=self._consumer,
                 lease_seconds=self._lease_seconds,
             )
-        except RestanteError as error:
+        except errors.RestanteError as error:
             self._on_failure(error, held, sent_at)
             return
         self._on_success()
@@ -205,10 +197,10 @@ class LeaseRenewer:
         ]
         try:
             results = await self.client.leases.settle(renewals)
-        except CONTENT_ERRORS:  # Some event's progress is invalid. Renew singly to find it.
+        except errors.CONTENT_ERRORS:  # Some event's progress is invalid. Renew singly to find it.
             for delivery in batch:
                 await self.renew(delivery)
-        except RestanteError as error:
+        except errors.RestanteError as error:
             self._on_failure(error, batch, sent_at)
         else:
             by_id = {result.event_id: result for result in results}
@@ -222,22 +214,22 @@ class LeaseRenewer:
                     self.plan_resumption(delivery)
 
     def _on_failure(
-        self, error: RestanteError, batch: list[WorkerDelivery], sent_at: float
+        self, error: errors.RestanteError, batch: list[WorkerDelivery], sent_at: float
     ) -> None:
         state, now = self._state, self._read_clock()
         if sent_at < self._woke_at:  # A request that a sleep has interrupted proves nothing.
             return
         since = self._failing_since = self._failing_since or sent_at
-        if isinstance(error, ACCESS_ERRORS):
+        if isinstance(error, errors.ACCESS_ERRORS):
             self._access.denied(error)
-            if not (isinstance(error, ApiError) and error.slug.startswith("signature-")):
+            if not (isinstance(error, errors.ApiError) and error.slug.startswith("signature-")):
                 for delivery in batch:
                     delivery.stop(StopReason.ACCESS_DENIED)
             gives_up = not state.should_wait_for_access(error)
         else:
             if not state.downtime.record_failure(error):
                 log.warning("Renewal failed count=%d error=%s", len(batch), error)
-            limit = self._give_up_seconds if isinstance(error, TRANSIENT_ERRORS) else 0
+            limit = self._give_up_seconds if isinstance(error, errors.TRANSIENT_ERRORS) else 0
             gives_up = limit is not None and now - since >= limit
         if gives_up and not any(delivery.lease_remaining_ms for delivery in batch):
             state.fail(error)

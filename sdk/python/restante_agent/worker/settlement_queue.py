@@ -12,22 +12,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from restante_agent import _json
+from restante_agent import _json, errors
 from restante_agent._internal.clock import SLICE_SECONDS
 from restante_agent._internal.logs import log
 from restante_agent.client import AsyncApi
-from restante_agent.errors import (
-    CONTENT_ERRORS,
-    ApiError,
-    ConfigurationError,
-    CursorGone,
-    IntermediaryError,
-    NotFound,
-    RestanteError,
-    StaleClaim,
-    TurnConflict,
-    get_retry_after,
-)
 from restante_agent.resources.leases import decode_results
 from restante_agent.types import Settlement, SettleResult, StopReason
 from restante_agent.types.outcomes import (
@@ -39,14 +27,7 @@ from restante_agent.types.outcomes import (
     Reject,
     Turn,
 )
-from restante_agent.worker.actions import (
-    RETRIED_ERRORS,
-    find_failure,
-    get_outcome,
-    log_quarantine,
-    needs_more_scopes,
-    settle_once,
-)
+from restante_agent.worker import actions
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.prefetch import make_untried_release
@@ -128,7 +109,7 @@ class Settler:
                 self._on_journal_error(error)
         state, size = self._state, _measure(action)
         has_progress = delivery.unsent_progress is not None
-        alone = size > MAX_ITEM_BYTES or needs_more_scopes(action) or has_progress
+        alone = size > MAX_ITEM_BYTES or actions.needs_more_scopes(action) or has_progress
         send_at = state.clock.monotonic() + FLUSH_SECONDS
         item = Finished(delivery, action, size, send_at, alone, known)
         if alone:
@@ -199,9 +180,11 @@ class Settler:
                 result = by_id.get(item.delivery.event.event_id)
                 if result is not None and result.error is None:
                     if result.status == "quarantined":
-                        log_quarantine(item.delivery.event)
-                    self._finish(item, get_outcome(item.action))
-                elif result is not None and isinstance(result.error, StaleClaim | NotFound):
+                        actions.log_quarantine(item.delivery.event)
+                    self._finish(item, actions.get_outcome(item.action))
+                elif result is not None and isinstance(
+                    result.error, errors.StaleClaim | errors.NotFound
+                ):
                     self._on_stale(item, result.error)
                 else:
                     self._retry([item], delay=0.0, alone=True)
@@ -210,16 +193,16 @@ class Settler:
         """Handle the failure of a claim or settle request that carried `batch`."""
         if not batch:
             return
-        if isinstance(error, CursorGone):  # Only the claim failed.
+        if isinstance(error, errors.CursorGone):  # Only the claim failed.
             self.on_results(batch, decode_results(error.member("results") or []))
             return
         with self._state.changed:
-            if isinstance(error, RETRIED_ERRORS) and not is_refused_batch(error):
+            if isinstance(error, actions.RETRIED_ERRORS) and not is_refused_batch(error):
                 # One settlement may be the cause of an internal error. It must not block the rest.
-                is_internal = isinstance(error, ApiError) and error.status == 500
+                is_internal = isinstance(error, errors.ApiError) and error.status == 500
                 self._retry(batch, delay=self._record_failure(batch, error), alone=is_internal)
             else:
-                self._retry(batch, delay=0.0, alone=isinstance(error, RestanteError))
+                self._retry(batch, delay=0.0, alone=isinstance(error, errors.RestanteError))
 
     def _take_due(self) -> list[Finished]:
         state = self._state
@@ -249,7 +232,7 @@ class Settler:
             return
         try:
             results = await self._client.leases.settle(settlements)
-        except RestanteError as error:
+        except errors.RestanteError as error:
             self.on_error(batch, error)
         else:
             self._state.downtime.record_success()
@@ -261,16 +244,16 @@ class Settler:
         if delivery.unsent_progress is not None:
             await self._renewer.renew(delivery, self._client)
         try:
-            outcome = await settle_once(self._client, delivery, item.action)
-        except (StaleClaim, NotFound, TurnConflict) as error:
+            outcome = await actions.settle_once(self._client, delivery, item.action)
+        except (errors.StaleClaim, errors.NotFound, errors.TurnConflict) as error:
             with changed:
                 self._on_stale(item, error)
             return
-        except RETRIED_ERRORS as error:
+        except actions.RETRIED_ERRORS as error:
             with changed:
                 self._retry([item], delay=self._record_failure([item], error), alone=item.alone)
             return
-        except RestanteError as error:
+        except errors.RestanteError as error:
             log.warning("Settling failed event_id=%s error=%s", delivery.event.event_id, error)
             outcome = Outcome.UNSETTLED
         self._state.downtime.record_success()
@@ -280,7 +263,7 @@ class Settler:
         with changed:
             self._finish(item, outcome)
 
-    def _record_failure(self, batch: Sequence[Finished], error: RestanteError) -> float:
+    def _record_failure(self, batch: Sequence[Finished], error: errors.RestanteError) -> float:
         """Count a failed request, and return the seconds to wait before the next."""
         failures, random = max(item.failures for item in batch), self._state.random
         if not self._state.downtime.record_failure(error) and not failures:
@@ -288,7 +271,7 @@ class Settler:
             log.warning(message, batch[0].delivery.event.event_id, len(batch), error)
         for item in batch:
             item.failures += 1
-        if retry_after := get_retry_after(error):
+        if retry_after := errors.get_retry_after(error):
             return retry_after * random.uniform(1.0, 1.25)
         return random.uniform(0.1, min(MAX_RETRY_SECONDS, 2.0 ** min(failures, 10)))
 
@@ -304,14 +287,14 @@ class Settler:
 
     def _finish(self, item: Finished, outcome: Outcome) -> None:
         is_known = item.known and outcome is Outcome.ACKED
-        failure = find_failure(item.action)
+        failure = actions.find_failure(item.action)
         self._state.finish(item.delivery, Outcome.KNOWN if is_known else outcome, failure)
 
-    def _on_stale(self, item: Finished, error: ApiError) -> None:
+    def _on_stale(self, item: Finished, error: errors.ApiError) -> None:
         """Send a refused settlement again after a resumption, or finish it if that has failed."""
-        reason = error.reason if isinstance(error, StaleClaim) else None
+        reason = error.reason if isinstance(error, errors.StaleClaim) else None
         is_lost = item.delivery.stop_reason is StopReason.LEASE_LOST
-        is_lost |= reason == "released" or isinstance(error, NotFound)
+        is_lost |= reason == "released" or isinstance(error, errors.NotFound)
         if not is_lost and item.stale_generation != item.sent_generation:
             item.stale_generation = item.sent_generation
             self._renewer.plan_resumption(item.delivery)
@@ -320,7 +303,7 @@ class Settler:
         # After a lost response, the lease may have ended because the first request succeeded.
         own_reason = "quarantined" if isinstance(item.action, Reject) else "released"
         if item.failures and isinstance(item.action, AnyRelease | Reject) and reason == own_reason:
-            self._finish(item, get_outcome(item.action))
+            self._finish(item, actions.get_outcome(item.action))
         else:
             item.delivery.stop(StopReason.LEASE_LOST)
             self._finish(item, Outcome.STALE)
@@ -334,7 +317,7 @@ class Settler:
     def _on_journal_error(self, error: Exception) -> None:
         # The work is done, so the event is still settled. Then the worker stops.
         self._state.fail(
-            ConfigurationError(
+            errors.ConfigurationError(
                 f"The journal of completed events cannot be written ({error}). Check the"
                 " disk space and the permissions of the state directory."
             )
@@ -343,8 +326,8 @@ class Settler:
 
 def is_refused_batch(error: BaseException) -> bool:
     """Return whether a request may have failed because of the size or content of its batch."""
-    return isinstance(error, CONTENT_ERRORS) or (
-        isinstance(error, IntermediaryError) and error.status == 413
+    return isinstance(error, errors.CONTENT_ERRORS) or (
+        isinstance(error, errors.IntermediaryError) and error.status == 413
     )
 
 

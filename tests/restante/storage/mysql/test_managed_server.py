@@ -25,7 +25,7 @@ from restante.storage.mysql.connector import RECYCLE_SECONDS
 from restante.storage.transaction import Database
 from restante.storage.url import check_database_url
 from restante_agent.outbox import database as outbox
-from restante_agent.outbox.failures import DatabaseMisconfigured
+from restante_agent.outbox.database import DatabaseMisconfigured
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
 from testkit import servers
 from testkit.serving import RestanteCommand, Served

@@ -17,7 +17,7 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql import connector
 from restante.storage.mysql.tls import TlsMode
 from restante_agent.outbox import database as outbox
-from restante_agent.outbox.failures import DatabaseMisconfigured
+from restante_agent.outbox.database import DatabaseMisconfigured
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import a2a, mcp, sources
 from tests.blueprints.support.world import Caller, World, open_world, verbs

@@ -1,26 +1,35 @@
-"""The event handler that saves another handler's result, asks about it and delivers it."""
+"""Saving another handler's result, asking about it, and delivering it with `listen --on-result`.
+
+The result is saved so that a retry does not run the handler again.
+"""
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from pathlib import Path
+from threading import Event, Thread
 
 from restante_agent import _json
 from restante_agent._internal.logs import log
 from restante_agent.client import Client
 from restante_agent.errors import (
     CONTENT_ERRORS,
+    NotFound,
     PayloadTooLarge,
     RestanteError,
     Stopped,
     TurnConflict,
 )
+from restante_agent.listener.child_process import ChildProcess
+from restante_agent.listener.command_handler import CommandHandler
+from restante_agent.listener.environment import list_secret_values
 from restante_agent.listener.questions import ApprovalInbox
-from restante_agent.listener.results.command import ResultCommand
-from restante_agent.listener.results.store import ResultStore
-from restante_agent.types import Answer, RunReport, Settlement
-from restante_agent.types.outcomes import Ack, Action, Ask, Outage, Reject
+from restante_agent.listener.record_store import RecordStore, hash_json
+from restante_agent.types import Answer, ClaimedEvent, RunReport, Settlement
+from restante_agent.types.outcomes import Ack, Action, Ask, AttemptFailed, Outage, Reject
 from restante_agent.worker.actions import action_for_result, reject_result
 from restante_agent.worker.delivery import WorkerDelivery
 
@@ -156,3 +165,102 @@ def _skip(delivery: WorkerDelivery, result: object) -> Ack:
     """Complete an event so that the console tells it from one whose result was delivered."""
     delivery.run = replace(delivery.run or RunReport(), skipped=True)
     return Ack(result)
+
+
+@dataclass(frozen=True, slots=True, repr=False, kw_only=True)
+class ResultCommand(CommandHandler):
+    """A command that gets a result on stdin and in a file in `directory`. Its stdout is not used."""
+
+    directory: Path
+
+    def deliver(self, delivery: WorkerDelivery, text: str) -> Action:
+        """Run the command with a result, which is JSON text. An Ack has that result."""
+        result, value = _json.RawJson(text.encode()), _json.loads(text)
+        with tempfile.NamedTemporaryFile(dir=self.directory, suffix=".txt", delete=False) as file:
+            file.write((value if isinstance(value, str) else text).encode())
+        command = replace(
+            self,
+            environ={**self.environ, "RESTANTE_RESULT_FILE": file.name},
+            added_fields={"result": _json.loads_keeping_numbers(text)},
+            secrets=list_secret_values(self.environ),
+        )
+        try:
+            action = command(delivery)
+        finally:
+            Path(file.name).unlink(missing_ok=True)
+        if isinstance(action, AttemptFailed):
+            # The sender reads the message, and the command's output can contain its token.
+            message = "The --on-result command failed. See the trace or the listener's log."
+            code, output = f"on_result_{action.code}", action.trace or action.message
+            return AttemptFailed(code, message, outcome=action.outcome, trace=output)
+        return Ack(result) if isinstance(action, Ack) else action
+
+    def _read_result(self, delivery: WorkerDelivery, child: ChildProcess) -> Action:
+        return Ack()
+
+
+CLEAN_SECONDS = 300
+EXIT_SECONDS = 5
+
+
+class ResultStore:
+    """Keeps each result's JSON text in a private file until its event has ended."""
+
+    def __init__(self, directory: Path, client: Client) -> None:
+        self.records = RecordStore(directory)
+        self._client = client.with_options(max_retries=0)
+
+    def get(self, event: ClaimedEvent) -> str | None:
+        record = self.records.get(event.event_id)
+        return record["result"]["text"] if record.get("content") == _hash(event) else None
+
+    def put(self, event: ClaimedEvent, text: str) -> None:
+        record = {"event_id": event.event_id, "content": _hash(event), "result": {"text": text}}
+        self.records.put(event.event_id, record)
+
+    def delete(self, event_id: str) -> None:
+        self.records.delete(event_id)
+
+    def clean(self) -> None:
+        """Delete the results of events that have ended, perhaps without a listener."""
+        try:
+            self.records.prune()
+            for record in self.records:
+                if "event_id" in record and self._has_ended(record["event_id"]):
+                    self.delete(record["event_id"])
+        except (OSError, RestanteError) as error:
+            log.info("Cannot delete the saved results of ended events now: %s", error)
+
+    @contextmanager
+    def cleaning(self) -> Iterator[None]:
+        """Call `clean` at the start of the block, at intervals, and at its end."""
+        has_ended = Event()
+
+        def repeat() -> None:
+            self.clean()
+            while not has_ended.wait(CLEAN_SECONDS):
+                self.clean()
+            self.clean()
+
+        thread = Thread(target=repeat, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            has_ended.set()
+            thread.join(EXIT_SECONDS)
+
+    def _has_ended(self, event_id: str) -> bool:
+        try:
+            status = self._client.events.get(event_id).status
+        except NotFound:
+            return True
+        if status in ("cancelled", "expired"):
+            log.info(
+                "Dropping the result of an ended event status=%s event_id=%s", status, event_id
+            )
+        return status in ("completed", "cancelled", "expired")
+
+
+def _hash(event: ClaimedEvent) -> str:
+    return hash_json([event.project, event.type, event.payload])

@@ -13,13 +13,10 @@ from restante_agent._internal.files import make_private_directory
 from restante_agent._internal.state_directory import check_state_directory, state_directory
 from restante_agent.client import Client
 from restante_agent.errors import TRANSIENT_ERRORS
-from restante_agent.forges.api import warn_without_token
-from restante_agent.listener.command_check import check_command
-from restante_agent.listener.processes import parse_command
+from restante_agent.forges.forge import warn_without_token
+from restante_agent.listener.processes import check_command, parse_command
 from restante_agent.listener.questions import MAX_WAIT_SECONDS, ApprovalInbox
-from restante_agent.listener.results.command import ResultCommand
-from restante_agent.listener.results.handler import ResultHandler
-from restante_agent.listener.results.store import ResultStore
+from restante_agent.listener.results.handler import ResultCommand, ResultHandler, ResultStore
 from restante_agent.listener.wait_socket import WaitSocket
 from restante_agent.types.outcomes import Action
 from restante_agent.worker.delivery import WorkerDelivery
