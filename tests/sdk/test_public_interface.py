@@ -15,7 +15,7 @@ import pytest
 import size
 
 import restante_agent
-from restante_agent import Agent, AsyncClient, Client, errors, types
+from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Reader, errors, types
 from restante_agent.resources.endpoints import Resource
 from tests.docs.pages import ROOT
 from tests.sdk.agents import make_delivery
@@ -114,6 +114,11 @@ def test_publish_options_are_the_fields_of_a_publication() -> None:
     options = {"payload", *types.PublishOptions.__annotations__}
     assert options == set(types.Publication.__annotations__)
     assert options - set(re.findall(r"\w+", Client.publish.__doc__ or "")) == set()
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient, Agent, AsyncAgent, Reader])
+def test_help_hides_private_parameters(kind: type) -> None:
+    assert re.findall(r", (_\w+):", pydoc.render_doc(kind)) == []
 
 
 def test_help_shows_real_return_types(client: Client) -> None:

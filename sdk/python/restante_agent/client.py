@@ -23,7 +23,7 @@ import anyio
 import httpx2
 
 from restante_agent._internal import clock
-from restante_agent._internal.checks import call_with_usage
+from restante_agent._internal.checks import call_with_usage, hide_private_parameters
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent._internal.http import (
     Authorize,
@@ -142,6 +142,7 @@ class _BaseClient(Api[Mode]):
 
 
 class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
+    @hide_private_parameters
     def __init__(
         self,
         base_url: str | None = None,

@@ -9,7 +9,12 @@ from pathlib import Path
 from random import Random
 
 from restante_agent._internal import clock
-from restante_agent._internal.checks import check_blocking_function, check_client, check_projects
+from restante_agent._internal.checks import (
+    check_blocking_function,
+    check_client,
+    check_projects,
+    hide_private_parameters,
+)
 from restante_agent._internal.logs import log
 from restante_agent._internal.process_state import Jitter, ProcessLocal
 from restante_agent._internal.state_directory import state_directory
@@ -52,6 +57,7 @@ class Reader:
 
     """
 
+    @hide_private_parameters
     def __init__(
         self,
         client: Client,

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from threading import Condition
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -190,6 +191,22 @@ def test_journaled_event_is_acked_with_its_result_without_the_handler() -> None:
 def test_only_acks_are_journaled(result: Any, request_name: str, expected: Outcome) -> None:
     outcome, run = process(result)
     assert (outcome, run.steps) == (expected, ["handle", request_name])
+
+
+@pytest.mark.parametrize(
+    ("error", "is_logged"), [(AttemptFailed("busy"), False), (KeyError(), True)]
+)
+def test_only_an_unexpected_error_logs_a_traceback(
+    error: Exception, caplog: pytest.LogCaptureFixture, *, is_logged: bool
+) -> None:
+    def handle(*_: object) -> None:
+        raise error
+
+    with patch.object(Recorder, "handle", handle):
+        _, run = process(None)
+    assert repr(error) in caplog.text
+    assert ("Traceback" in caplog.text) == is_logged
+    assert "Traceback" in run.requests[0].body["error"]["trace"]
 
 
 def test_stopped_handler_settles_nothing() -> None:

@@ -109,6 +109,7 @@ test("every form of publish sends the same request and returns the event's ID", 
   for (const args of [
     [AGENT, { n: 1 }, { project: "demo", idempotencyKey: "k" }],
     [[AGENT], { n: 1 }, { project: "demo", idempotencyKey: "k" }],
+    [{ to: AGENT, payload: { n: 1 }, project: "demo" }, { idempotencyKey: "k" }],
     [{ ...message, to: AGENT }, { idempotencyKey: "k" }],
     [{ ...message, recipients: AGENT }, { idempotencyKey: "k" }],
     [message, { to: AGENT, idempotencyKey: "k" }],

@@ -236,3 +236,10 @@ test("a Release without a delay waits longer on each repeat, and a delay of 0 is
     assert.deepEqual(delays, [...Array(repeats).fill(0), seconds]);
   }
 });
+
+test("only an unexpected error logs its stack trace", async () => {
+  const deliberate = await handleOnce(() => Promise.reject(new AttemptFailed("busy", "Try later.")));
+  assert.match(deliberate.warnings, /Handler failed .*busy: Try later\.$/);
+  assert.match(deliberate.failure.trace, /settle\.test\.mjs/);
+  assert.match((await handleOnce(() => Promise.reject(new Error("bug")))).warnings, /settle\.test\.mjs/);
+});

@@ -42,6 +42,14 @@ def call_with_usage(method: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
         raise
 
 
+def hide_private_parameters(function: Callable[P, T]) -> Callable[P, T]:
+    """Leave the parameters that start with an underscore, which only tests pass, out of `help()`."""
+    signature = inspect.signature(function)
+    public = [item for name, item in signature.parameters.items() if not name.startswith("_")]
+    vars(function)["__signature__"] = signature.replace(parameters=public)
+    return function
+
+
 def check_client(client: object, expected: type, user: str) -> None:
     """Raise ConfigurationError unless `client` has the class that `user` needs."""
     if not isinstance(client, expected):

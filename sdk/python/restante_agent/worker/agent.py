@@ -26,6 +26,7 @@ from restante_agent._internal.checks import (
     check_blocking_function,
     check_client,
     check_outage_errors,
+    hide_private_parameters,
 )
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
 from restante_agent._internal.process_state import identify_process
@@ -62,6 +63,7 @@ _runs: dict[tuple[object, _BaseAgent[Any, Any]], _Run] = {}
 
 
 class _BaseAgent(Generic[ClientT, ResultT]):
+    @hide_private_parameters
     def __init__(
         self,
         client: ClientT,

@@ -438,10 +438,9 @@ class Worker:
                 except (Exception, SystemExit) as error:
                     action = actions.action_for_error(delivery, error, self._config.outage_errors)
                     if not (isinstance(action, Outage) or isinstance(error, errors.Stopped)):
-                        event_id = delivery.event.event_id
-                        log.warning(
-                            "Handler failed event_id=%s error=%r", event_id, error, exc_info=error
-                        )
+                        message = "Handler failed event_id=%s error=%r"
+                        is_unexpected = not isinstance(error, AttemptFailed)
+                        log.warning(message, delivery.event.event_id, error, exc_info=is_unexpected)
                     return action
         return actions.action_for_stop(delivery)
 
