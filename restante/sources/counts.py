@@ -80,4 +80,7 @@ def list_refusing_sources(
         .order_by(refused_at.desc(), Source.name)
         .limit(limit)
     )
-    return [RefusingSource(encode_id(Prefix.SOURCE, id_), name, at) for id_, name, at in rows]
+    return [
+        RefusingSource(encode_id(Prefix.SOURCE, row.source_id), row.name, row.refused_at)
+        for row in rows
+    ]

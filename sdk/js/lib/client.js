@@ -38,8 +38,8 @@ export class Client {
       throw new ConfigurationError("publish takes one publication. Pass an array of them to publishMany.");
     }
     const { idempotency_key: key, ...fields } = toFields(isObject(first) ? second : third);
-    const publication = isObject(first) ? { ...first, ...fields } : withType({ ...fields, to: first, payload: second }, "message");
-    return sendPublish(this.core, toPublication(publication), key);
+    const publication = isObject(first) ? { ...first, ...fields } : { ...fields, to: first, payload: second };
+    return sendPublish(this.core, toPublication(withType(publication, "message")), key);
   }
 
   async publishMany(publications, options) {

@@ -466,17 +466,17 @@ export function outcomeOfResult(delivery, returned, log) {
 export function outcomeOfError(delivery, thrown, log, outageErrors = []) {
   const error = instantiateOutcome(thrown);
   let outcome = failAttempt("error", UNPRINTABLE);
-  let stack;
+  let cause;
   try {
     if (operationOf(error)) return outcomeOfThrownOutcome(delivery, error, log);
     outcome = classifyThrown(delivery, error, outageErrors);
-    stack = error?.stack;
+    cause = error instanceof AttemptFailed ? error.message : error?.stack;
     if (outcome?.error) outcome.error = withTrace(outcome.error, formatTrace(error));
   } catch {
     // Inspecting the value threw, as it does for a revoked Proxy. The attempt still fails.
   }
   if (outcome?.error) {
-    log.warn(`Handler failed event_id=${delivery.event.event_id} error=${safeString(stack ?? outcome.error.message)}`);
+    log.warn(`Handler failed event_id=${delivery.event.event_id} error=${safeString(cause ?? outcome.error.message)}`);
   }
   return outcome;
 }

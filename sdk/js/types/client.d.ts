@@ -195,7 +195,7 @@ export class Client {
    * @throws {InboxFull} If a recipient's inbox is at its limit.
    */
   publish(to: string | string[], payload: wire.JsonObject, options?: PublishOptions): Promise<PublishResult>;
-  /** Publish a message that is given as one object. */
+  /** Publish a message that is given as one object. It has the same default type. */
   publish(publication: Publication, options?: Idempotent): Promise<PublishResult>;
   /** Publish several messages in order, in one transaction. It throws the same errors as publish(). */
   publishMany(publications: Publication[], options?: Idempotent): Promise<PublishResult>;

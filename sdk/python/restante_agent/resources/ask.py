@@ -195,13 +195,13 @@ class _Waiter:
             if has_asked and self._is_over(has_failed=error is not None):
                 raise self._make_timeout_error(latest, error) from error
             seconds = math.ceil(min(MAX_WAIT_SECONDS, self._remaining))
-            call: Call[Any]
-            if isinstance(latest, Receipt):
-                call = calls.receipts.get(latest.event_id, wait_seconds=seconds, project=project)
-            else:
-                call = calls.assignments.get(
+            call: Call[Any] = (
+                calls.receipts.get(latest.event_id, wait_seconds=seconds, project=project)
+                if isinstance(latest, Receipt)
+                else calls.assignments.get(
                     latest.assignment_id, wait_seconds=seconds, project=project
                 )
+            )
             sent_at, error, has_asked = self._session.monotonic(), None, True
             try:
                 latest = yield from self._send_once(call)
