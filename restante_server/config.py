@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Callable, Iterator
 from datetime import timedelta
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, ClassVar, Literal, get_args, get_origin
 from urllib.parse import urlsplit
@@ -144,7 +144,7 @@ class Settings(BaseSettings):
     @property
     def embedded(self) -> bool:
         """Whether the database is SQLite, which a single process serves."""
-        return parse_database_url(self.database_url).url.get_backend_name() == "sqlite"
+        return _is_sqlite(self.database_url)
 
     @property
     def database_file(self) -> Path:
@@ -393,6 +393,11 @@ class BackupSettings(Settings):
     """The settings for backing up and restoring, which leave a missing secret key empty."""
 
     needs_secret_key = False
+
+
+@cache  # Unlike a cached property, this stays right after `model_copy` has changed the URL.
+def _is_sqlite(database_url: str) -> bool:
+    return parse_database_url(database_url).url.get_backend_name() == "sqlite"
 
 
 def load_settings(kind: type[Settings] = Settings, /, **overrides: Any) -> Settings:

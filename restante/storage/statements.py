@@ -20,7 +20,7 @@ from restante.storage import sqlite_statements
 from restante.storage.delivery_session import DeliverySession, get_connection
 from restante.storage.mysql import rendering
 from restante.storage.mysql.batch import StatementResult, execute_batch
-from restante.storage.transaction import retry_on_duplicate
+from restante.storage.transaction import may_wait, retry_on_duplicate
 
 MAX_DELETE_KEYS = 500
 """The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
@@ -183,11 +183,16 @@ class BulkInsert:
             _defer(session, connection, rendering.render_insert(self._prefix, rows))
 
     def run_or_retry(self, session: Session, rows: Sequence[tuple[Any, ...]]) -> None:
-        """Insert rows now, with `retry_on_duplicate`."""
+        """Insert rows, so that a duplicate makes the transaction run again.
+
+        A transaction that may not wait defers the insert, because `group_commit` runs it again
+        after any error.
+        """
         if rows:
             with retry_on_duplicate():
                 self.defer(session, rows)
-                session.connection()  # This sends the deferred statements.
+                if may_wait(session):
+                    session.connection()  # This sends the deferred statements.
 
 
 class BulkDelete:

@@ -32,6 +32,7 @@ ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
 LONG_POLL = "Long poll, after an event arrives"
 CALLS: dict[str, Callable[[RequestBuilder], Request]] = {
     "Publish": hot_requests.publish,
+    "Publish with an `Idempotency-Key` header": hot_requests.publish_with_key,
     "Claim": hot_requests.claim,
     "Claim from an empty inbox": hot_requests.empty_claim,
     "Acknowledge through the batch endpoint": hot_requests.settle,

@@ -5,7 +5,7 @@ these keys up, so that `publish` can return the earlier events.
 
 The `Idempotency-Key` header covers a whole request. Call `replay_or_reserve` first in the
 transaction, because the key comes first in the lock order. Call `store_result` after the operation.
-A group of publish requests uses their set-based forms: `load_stored`, `reserve` and `store_results`.
+A group of publish requests uses their set-based forms: `look_up`, `reserve` and `store_results`.
 
 Both kinds are stored in the same transaction as the events. A crash or rollback frees the key.
 """
@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, Protocol
 
@@ -41,7 +41,7 @@ from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
+from restante.storage.transaction import RetryTransaction, is_lock_conflict, may_wait, retry_count
 
 KEY_GRACE_PERIOD = timedelta(days=30)
 """How long an idempotency key outlives the retention of its events."""
@@ -257,15 +257,12 @@ def load_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
     Raises:
         IdempotencyInFlight: The first request with one of the keys is still running.
     """
-    hashes: dict[bytes, set[bytes]] = defaultdict(set)
-    for key in keys:
-        hashes[key.principal_id].add(key.key_hash)
-    queries = [{"principal": owner, "hashes": sorted(hashes[owner])} for owner in hashes]
-    wanted = sum(map(len, hashes.values()))
+    queries = _build_queries(keys)
+    wanted = sum(len(query["hashes"]) for query in queries)
 
     def find(statement: CompiledStatement[StoredResultRow]) -> StoredResults:
         found = statement.rows_for_each(session, queries)
-        return {(row.principal_id, row.key_hash): row for rows in found for row in rows}
+        return _index_by_key(row for rows in found for row in rows)
 
     # A stored result never changes, so a retry can read it without the lock.
     if retry_count(session) and len(stored := find(_FIND)) == wanted:
@@ -279,6 +276,38 @@ def load_stored(session: Session, keys: Sequence[RequestKey]) -> StoredResults:
         if len(find(_FIND)) < wanted:
             raise IdempotencyInFlight from None
         raise RetryTransaction from None  # The first request has committed. A repeat has the lock.
+
+
+@contextmanager
+def look_up(session: Session, keys: Sequence[RequestKey]) -> Iterator[StoredResults]:
+    """Do the work of `load_stored` in the block's first round trip. Read the results after the block.
+
+    A key that is in use makes the transaction run again. It may then wait, and calls `load_stored`.
+    """
+    if may_wait(session) or not keys:
+        yield load_stored(session, keys)
+        return
+    stored: dict[tuple[bytes, bytes], StoredResultRow] = {}
+    for query in _build_queries(keys):
+        _LOCK.defer_read(session, query, lambda found: stored.update(_index_by_key(found)))
+    try:
+        yield stored
+        session.connection()  # This sends the lookup if the block ran no query.
+    except OperationalError as error:
+        if is_lock_conflict(error):
+            raise RetryTransaction from None
+        raise
+
+
+def _build_queries(keys: Sequence[RequestKey]) -> list[dict[str, Any]]:
+    hashes: dict[bytes, set[bytes]] = defaultdict(set)
+    for key in keys:
+        hashes[key.principal_id].add(key.key_hash)
+    return [{"principal": owner, "hashes": sorted(hashes[owner])} for owner in hashes]
+
+
+def _index_by_key(found: Iterable[StoredResultRow]) -> StoredResults:
+    return {(row.principal_id, row.key_hash): row for row in found}
 
 
 def replay(stored: StoredResults, key: RequestKey) -> Any | None:

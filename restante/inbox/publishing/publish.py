@@ -169,8 +169,9 @@ def publish_requests(session: Session, requests: Sequence[PublishRequest]) -> li
     """
     outcomes: dict[int, PublishOutcome] = {}
     valid: list[_ValidRequest] = []
-    stored = idempotency.load_stored(session, [request.key for request in requests if request.key])
-    recipients = _load_recipients(session, requests)
+    keys = [request.key for request in requests if request.key]
+    with idempotency.look_up(session, keys) as stored:
+        recipients = _load_recipients(session, requests)
     for position, request in enumerate(requests):
         match _prepare(session, request, recipients[request.producer.tenant_id], stored):
             case prepare.EventBatch() as batch:

@@ -101,9 +101,9 @@ class RequestBuilder:
         """Build a request as the agent. `A/` expands to the agent's own path."""
         return self._request(self._who.agent, method, path, body, headers)
 
-    def as_producer(self, method: str, path: str, body: Any = None) -> Request:
-        """A request of the producer."""
-        return self._request(self._who.producer, method, path, body, {})
+    def as_producer(self, method: str, path: str, body: Any = None, **headers: str) -> Request:
+        """Build a request as the producer."""
+        return self._request(self._who.producer, method, path, body, headers)
 
     def signed(self, method: str, path: str, body: Any) -> Request:
         """Build a signed request as the agent."""
@@ -155,6 +155,11 @@ class RequestBuilder:
 
 def publish(builder: RequestBuilder) -> Request:
     return builder.as_producer("POST", "events", builder.publication(builder.agent_id))
+
+
+def publish_with_key(builder: RequestBuilder) -> Request:
+    key = {"Idempotency-Key": secrets.token_hex(16)}
+    return builder.as_producer("POST", "events", builder.publication(builder.agent_id), **key)
 
 
 def claim(builder: RequestBuilder) -> Request:
