@@ -1,6 +1,6 @@
 """The run folder, which is shared by the processes on one host that use the same database.
 
-It holds the notification sockets, the Prometheus files, the tenants' loads and the host locks.
+It holds the notification sockets, the Prometheus files, the tenants' loads and the maintenance lock.
 Nothing in it needs to be backed up.
 """
 
@@ -77,10 +77,6 @@ class HostLock:
         except BlockingIOError:
             return False
         return True
-
-    def unlock(self) -> None:
-        """Release the lock if this process holds it. It can be acquired again."""
-        fcntl.flock(self._descriptor, fcntl.LOCK_UN)
 
     def release(self) -> None:
         """Release the lock and close its file."""

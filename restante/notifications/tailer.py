@@ -27,6 +27,7 @@ from restante.notifications.notify import InboxSignal, notify
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
 from restante.storage.loading import change_rows
+from restante.storage.statements import CompiledStatement
 
 GAP_TIMEOUT_SECONDS = 10.0
 """How long a gap in the ids is queried before the tailer checks whether it can still be filled."""
@@ -117,10 +118,10 @@ def _count_rows(session: Session, condition: ColumnElement[bool]) -> int | None:
 
 def load_last_id(session: Session) -> int:
     """Return the id of the newest notification, or 0 if there is none."""
-    return session.scalar(_MAX_ID) or 0
+    return _MAX_ID.rows(session, {})[0][0] or 0
 
 
-_MAX_ID = select(func.max(Notification.notification_id))
+_MAX_ID = CompiledStatement(select(func.max(Notification.notification_id)))
 _ROWS = (
     select(
         Notification.notification_id,

@@ -1,4 +1,4 @@
-"""The session that delivers events. Only publish, claim and settle use it."""
+"""The session that delivers events. Only publish, claim, settle and the polls for work use it."""
 
 from __future__ import annotations
 

@@ -12,6 +12,7 @@ from restante.models.inbox import LeaseEntry
 from restante.models.policies import POLICIES
 from restante.models.types import AnySelect
 from restante.storage.clock import clock_offset, utc_now
+from restante.storage.statements import CompiledStatement
 from restante.storage.tenant_status import not_suspended
 
 
@@ -24,18 +25,18 @@ class DueQuery:
 
     def __init__(self, *columns: QueryableAttribute[Any], after: datetime | None = None) -> None:
         self._columns = columns
-        earliest = (_select_earliest(column, after).scalar_subquery() for column in columns)
-        self._query = select(utc_now(), *earliest)
+        earliest = (_select_earliest(column, after).label(None) for column in columns)
+        self._query = CompiledStatement(select(utc_now(), *earliest))
 
     def load_ages(self, session: Session) -> dict[QueryableAttribute[Any], timedelta]:
         """Return the age of each column's earliest time, if any. A future time has a negative age."""
-        now, *times = session.execute(self._query).one()
+        now, *times = self._query.rows(session, {})[0]
         now += clock_offset(session)
         return {column: now - at for column, at in zip(self._columns, times, strict=True) if at}
 
     def load_oldest(self, session: Session) -> datetime | None:
         """Return the earliest time in any of the columns, or None if nothing is due."""
-        now, *times = session.execute(self._query).one()
+        now, *times = self._query.rows(session, {})[0]
         return min((at for at in times if at and at <= now + clock_offset(session)), default=None)
 
 

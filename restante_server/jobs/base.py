@@ -153,7 +153,8 @@ class Job:
     def _run_if_due(self) -> float:
         """Do one pass unless its work is not due yet, and return the seconds to pause."""
         if self.due is not None:
-            age = max(self.database.run(self.due.load_ages).values(), default=timedelta.min)
+            ages = self.database.run(self.due.load_ages, delivery=True)
+            age = max(ages.values(), default=timedelta.min)
             if age < timedelta(0):
                 return min(-age.total_seconds(), self.next_pause())
         if self.run_once().get("more"):

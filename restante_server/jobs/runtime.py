@@ -54,7 +54,7 @@ from restante_server.jobs.callbacks import WebhookJob, make_relay, send_challeng
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.clock import ClockChecker
 from restante_server.jobs.member_notifications import MemberNotificationJob
-from restante_server.jobs.notifications import HostPolling, NotificationPollJob
+from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
 from restante_server.metrics import Metrics
@@ -62,7 +62,6 @@ from restante_server.run_dir import HostLock
 from restante_server.tracing import flush_spans, make_tracer_provider
 
 LOCK_FILE = "maintenance.lock"
-POLLING_LOCK_FILE = "polling.lock"
 LOCK_RETRY_SECONDS = 1.0
 READ_TIMEOUT_SECONDS = 10
 
@@ -194,14 +193,11 @@ class Runtime:
         self.database = make_jobs_database(state.database, state.settings)
         self.deduplicator = Deduplicator()
         self.peers = LocalPeers(folder, self._receive)
-        polling = None
-        if self.database.engine.dialect.name != "sqlite":
-            polling = HostPolling(HostLock(folder / POLLING_LOCK_FILE), self.peers.broadcast)
         jobs = [
             *_detect_lost_commits(LostCommitDetector(mark), self.database, state.database),
             streams.StreamRegistryJob(self.database, self.streams),
             streams.AgentHeartbeatJob(self.database, self.streams, state.presence),
-            NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
+            NotificationPollJob(self.database, self.hub, self.deduplicator),
             *make_process_jobs(self.database, state),
         ]
         self.jobs = JobGroup(jobs)

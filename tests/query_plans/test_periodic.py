@@ -30,7 +30,7 @@ from restante.sources.refusals import _Unsaved
 from restante.storage.clock import database_now
 from restante.storage.due import DueQuery
 from restante_server.extensions import AppState
-from restante_server.jobs import clock, notifications, streams
+from restante_server.jobs import clock, streams
 from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import Runtime
 from restante_server.jobs.stats import record_arrivals
@@ -52,7 +52,6 @@ ALLOWED_GROWTH = 100
 def test_periodic_work_does_not_grow_with_history(
     database: TestDatabase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(notifications, "FAST_POLLS_PER_PASS", 1)
     monkeypatch.setattr(clock, "STEADY_SECONDS", 0)
     monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
     monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)

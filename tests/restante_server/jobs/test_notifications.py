@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from restante.notifications.hub import Deduplicator
+from restante.notifications.hub import Deduplicator, Hub
 from restante.notifications.notify import InboxSignal
 from restante_server.jobs import passes
-from restante_server.jobs.notifications import NotificationPollJob
+from restante_server.jobs.notifications import LINGER_SECONDS, NotificationPollJob
 from restante_server.streams import OpenStreams, Stream
 from testkit.factories import AgentInbox, pass_time
+from testkit.plans import statements_of
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
@@ -31,6 +32,33 @@ def test_commit_on_another_host_notifies_local_streams(
     assert tailing.run_once() == {"read": 1, "notified": 1, "more": 0}
     assert stream.consume()
     assert stream.head == 1
+
+
+def test_polling_costs_one_statement_and_follows_the_subscribers(
+    database: TestDatabase, inbox: AgentInbox, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(NotificationPollJob, "is_looping", True)
+    monkeypatch.setattr("restante.notifications.tailer.MAX_GAPS", 0)  # Earlier tests leave gaps.
+    hub, projects = Hub(), [inbox.tenant.projects["p"].id]
+    job = NotificationPollJob(database, hub, Deduplicator(), clock=clock)
+
+    def count_queries() -> int:
+        with statements_of(database.engine) as statements:
+            job.run_once()
+        return sum("SELECT" in str(statement) for statement in statements)
+
+    assert count_queries() == 0
+    with hub.subscribe(inbox.id, projects):
+        job.run_once()
+        clock.now += 3_600
+        assert count_queries() == 1
+    assert count_queries() == 1
+    clock.now += LINGER_SECONDS
+    assert count_queries() == 0
+    with hub.subscribe(inbox.id, projects) as subscription:
+        inbox.publish()
+        job.run_once()
+        assert subscription.consume()
 
 
 def test_commit_before_the_first_poll_is_not_missed(
