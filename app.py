@@ -6,7 +6,7 @@ from time import perf_counter
 
 from flask import Flask, Response, request
 
-from blueprints import console, oauth
+from blueprints import console, mcp, oauth
 from blueprints.a2a import card as a2a_card
 from blueprints.a2a import endpoint as a2a
 from blueprints.admin import admin
@@ -16,14 +16,13 @@ from blueprints.api_common.admission import install_admission
 from blueprints.api_common.auth import is_public
 from blueprints.api_common.body_limits import SMALL_BODY_BYTES
 from blueprints.api_common.call import LATENCY_START_KEY, REQUEST_ID_HEADER, request_id
-from blueprints.mcp import endpoint as mcp
 from blueprints.producers import coordination, publish, sources
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
 from blueprints.public.static_files import serve_static
 from restante import __version__
-from restante_server import extensions
-from restante_server.app_root import APP_ROOT
+from restante_server import extensions, migrate
+from restante_server.app_root import APP_ROOT, MIGRATIONS
 from restante_server.config import Settings, load_settings
 from restante_server.serving.forwarded import ForwardedMiddleware
 from restante_server.templating import StripIndentation
@@ -46,11 +45,14 @@ BLUEPRINTS = (
 )
 
 
-def create_app(settings: Settings | None = None, *, local_demo: bool = False) -> Flask:
+def create_app(
+    settings: Settings | None = None, *, local_demo: bool = False, with_migrate: bool = True
+) -> Flask:
     """Create the application. Without `settings`, load them from the environment.
 
     With `local_demo`, browsers on this machine skip re-authentication. It is not a setting, so that
-    no environment variable can turn it on.
+    no environment variable can turn it on. `with_migrate` adds Flask-Migrate, which
+    `restante serve` leaves out to start sooner.
     """
     settings = settings or load_settings()
     app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
@@ -68,6 +70,8 @@ def create_app(settings: Settings | None = None, *, local_demo: bool = False) ->
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
     app.jinja_env.add_extension(StripIndentation)
     state = extensions.install(app, settings)
+    if with_migrate:
+        migrate.init_app(app, extensions.db, MIGRATIONS)
     install_admission(app, is_public)
     problems.install(app)
     for blueprint in BLUEPRINTS:

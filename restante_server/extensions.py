@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from flask import Flask, current_app, has_request_context
 from flask_htmx import HTMX
 from flask_login import LoginManager, current_user
-from flask_migrate import Migrate
 from flask_sqlalchemy import SQLAlchemy
 from gevent import Timeout, idle, monkey
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
@@ -89,7 +88,6 @@ MAX_YIELD_SECONDS = 0.01
 
 db = SQLAlchemy(model_class=Model, session_options=dict(SESSION_OPTIONS), disable_autonaming=True)
 guard_objects(db.session)
-migrate = Migrate()
 login_manager = LoginManager()
 htmx = HTMX()
 
@@ -193,7 +191,6 @@ def install(app: Flask, settings: Settings) -> AppState:
     _install_database(app, settings)
     app.secret_key = settings.secret_keys[0]  # Flask derives the key of its session cookie from it.
     _install_console_extensions(app)
-    migrate.init_app(app, db, directory=f"{app.root_path}/migrations")
     hub, metrics, counters = Hub(), Metrics(), CounterBuffer()
     engine_context = build_engine_context(
         settings,

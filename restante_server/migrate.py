@@ -1,4 +1,4 @@
-"""Run Flask-Migrate on a database without building the whole server."""
+"""Set up and run Flask-Migrate. It is imported on first use, because Alembic is slow to import."""
 
 from __future__ import annotations
 
@@ -6,10 +6,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
+from typing import TYPE_CHECKING
 
 from sqlalchemy import Engine
 
 from restante.storage import migrate
+
+if TYPE_CHECKING:
+    from flask import Flask
+
+
+def init_app(app: Flask, db: object, migrations: Path) -> None:
+    """Register Flask-Migrate and its `flask db` commands."""
+    from flask_migrate import Migrate  # noqa: PLC0415 - See the module docstring.
+
+    # Alembic's configuration parser interpolates "%".
+    Migrate(app, db, directory=str(migrations).replace("%", "%%"))
 
 
 def upgrade(engine: Engine, migrations: Path, target: str = "head") -> str | None:
@@ -17,7 +29,7 @@ def upgrade(engine: Engine, migrations: Path, target: str = "head") -> str | Non
 
     Waits while another upgrade is running, and continues one that was interrupted.
     """
-    import flask_migrate  # noqa: PLC0415 - Alembic is slow to import, and most commands never need it.
+    import flask_migrate  # noqa: PLC0415 - See the module docstring.
 
     with migration_context(engine, migrations):
         flask_migrate.upgrade(revision=target)
@@ -27,11 +39,9 @@ def upgrade(engine: Engine, migrations: Path, target: str = "head") -> str | Non
 @contextmanager
 def migration_context(engine: Engine, migrations: Path) -> Iterator[None]:
     """Enter the context of a minimal Flask application, in which Flask-Migrate's commands work."""
-    from flask import Flask  # noqa: PLC0415 - See upgrade().
-    from flask_migrate import Migrate  # noqa: PLC0415 - See upgrade().
+    from flask import Flask  # noqa: PLC0415 - Most commands do not need Flask either.
 
     app = Flask(__name__)
-    # migrations/env.py needs only `db.engine`. Alembic's configuration parser interpolates "%".
-    Migrate(app, SimpleNamespace(engine=engine), directory=str(migrations).replace("%", "%%"))
+    init_app(app, SimpleNamespace(engine=engine), migrations)  # env.py needs only `db.engine`.
     with app.app_context():
         yield

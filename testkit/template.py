@@ -25,13 +25,11 @@ if SERVES:
 import gc
 import importlib
 import json
-import logging
 import os
-import runpy
 import shutil
 import tempfile
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any
 
@@ -47,13 +45,10 @@ COMMAND_MODULES = tuple(
 )
 SERVING = (
     "restante_server.cli.serve",
-    "gunicorn.arbiter",
-    "gunicorn.glogging",
+    "restante_server.serving.application",
     "app",
-    "restante_server.jobs.runtime",
-    "restante_server.serving.worker",
+    "blueprints.mcp.endpoint",
 )
-"""The modules of a server, except `serving.application`, which reads the settings on import."""
 
 
 def imported(modules: Sequence[str]) -> None:
@@ -136,8 +131,6 @@ def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr:
     sys.argv = argv
     code = 1
     try:
-        if SERVES:
-            os.execve = _go_on  # type: ignore[assignment]  # it returns
         main(prog_name=argv[0])
         code = 0
     except SystemExit as end:
@@ -148,16 +141,6 @@ def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr:
         sys.stdout.flush()
         sys.stderr.flush()
     return code
-
-
-def _go_on(_program: str, argv: Sequence[str], env: Mapping[str, str]) -> None:
-    """Run the `python -m` module of `argv` in this fresh process, instead of a new interpreter."""
-    module, *options = argv[argv.index("-m") + 1 :]
-    os.environ.clear()
-    os.environ.update(env)
-    sys.argv = [module, *options]
-    logging.getLogger().handlers.clear()
-    runpy.run_module(module, run_name="__main__")
 
 
 if __name__ == "__main__":

@@ -33,13 +33,17 @@ MAX_DURATION_SECONDS = 100 * 366 * 86_400
 class RequestModel(BaseModel):
     """The base of request bodies. Unknown fields are rejected, and types are not coerced."""
 
-    model_config = ConfigDict(extra="forbid", strict=True, frozen=True, hide_input_in_errors=True)
+    model_config = ConfigDict(
+        extra="forbid", strict=True, frozen=True, hide_input_in_errors=True, defer_build=True
+    )
 
 
 class QueryModel(BaseModel):
     """The base of query strings. Each parameter may appear only once."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
+    model_config = ConfigDict(
+        extra="forbid", frozen=True, hide_input_in_errors=True, defer_build=True
+    )
 
 
 class EmptyRequest(RequestModel):

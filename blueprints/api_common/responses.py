@@ -28,7 +28,7 @@ Item = TypeVar("Item")
 class ResponseModel(BaseModel):
     """The base of responses. Only the declared fields are sent, in the order of their declaration."""
 
-    model_config = ConfigDict(from_attributes=True, validate_by_name=True)
+    model_config = ConfigDict(from_attributes=True, validate_by_name=True, defer_build=True)
 
     @classmethod
     def of(cls, source: object, /, **attributes: Any) -> Self:

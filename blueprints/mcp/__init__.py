@@ -3,3 +3,18 @@
 Start with `endpoint`, which serves the methods. `messages` checks a request against its protocol
 revision, and `tools` holds the tools. No state is kept between requests.
 """
+
+from flask import Blueprint, Response
+
+from blueprints.api_common.auth import Access, requires
+
+blueprint = Blueprint("mcp", __name__)
+
+
+@blueprint.post("/mcp", strict_slashes=False)
+@requires(Access())
+def serve_mcp() -> Response:
+    """Serve any agent or service. Each tool checks the scopes that it needs."""
+    from blueprints.mcp import endpoint  # noqa: PLC0415 - MCP's types would slow down every start.
+
+    return endpoint.handle_request()

@@ -11,12 +11,11 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any
 
-from flask import Blueprint, Response, request
+from flask import Response, request
 from mcp_types import SERVER_INFO_META_KEY
 from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 
 from blueprints.api_common import json_rpc
-from blueprints.api_common.auth import Access, requires
 from blueprints.api_common.call import LATENCY_START_KEY, NO_STORE, ApiRequest, ApiResponse
 from blueprints.api_common.protocol_auth import authenticate
 from blueprints.mcp import messages, resources, tools
@@ -25,10 +24,6 @@ from restante.errors import RestanteError
 from restante.models.accounts import AgentProtocol, PrincipalKind
 from restante_server.extensions import app_state
 
-blueprint = Blueprint("mcp", __name__)
-
-ACCESS = Access()
-"""Any agent or service may call the endpoint. Each tool checks the scopes that it needs."""
 SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __version__}
 CAPABILITIES: dict[str, Any] = {"tools": {}, "resources": {}}
 CACHE_MS = 300_000
@@ -38,9 +33,7 @@ SERVER_ERROR_CODE = -32000
 Result = dict[str, Any]
 
 
-@blueprint.post("/mcp", strict_slashes=False)
-@requires(ACCESS)
-def serve_mcp() -> Response:
+def handle_request() -> Response:
     """Respond to a JSON-RPC message or batch. A notification gets 202 and has no effect."""
     request.environ[LATENCY_START_KEY] = perf_counter()
     body: dict[str, Any] = {}

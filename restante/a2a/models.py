@@ -64,7 +64,9 @@ _ROLES = accept_numbers("ROLE_UNSPECIFIED", "ROLE_USER", "ROLE_AGENT")
 class ProtoModel(BaseModel):
     """A ProtoJSON object. Unknown fields are ignored, so that later versions can add some."""
 
-    model_config = ConfigDict(strict=True, alias_generator=to_camel, validate_by_name=True)
+    model_config = ConfigDict(
+        strict=True, alias_generator=to_camel, validate_by_name=True, defer_build=True
+    )
 
     @model_validator(mode="before")
     @classmethod

@@ -121,7 +121,6 @@ def lock_for_serving(database_file: Path) -> int:
         )
     os.ftruncate(descriptor, 0)
     os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-    os.set_inheritable(descriptor, True)
     return descriptor
 
 

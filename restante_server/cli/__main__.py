@@ -20,6 +20,7 @@ _SERVER_PACKAGES = (
     "http_message_signatures",
     "pydantic_settings",
 )
+_FORK_SAFETY = "OBJC_DISABLE_INITIALIZE_FORK_SAFETY"
 
 
 def main() -> None:
@@ -33,12 +34,25 @@ def main() -> None:
     os.environ.pop("PROMETHEUS_MULTIPROC_DIR", None)
     # Imported objects live until exit. Hiding them from the garbage collector cuts start-up by 40%.
     gc.disable()
+    words = [word for word in sys.argv[1:] if word != "--"]
+    if words[:1] == ["serve"]:
+        _prepare_for_workers()
     cli = import_module("restante_server.cli.main")
-    if len(sys.argv) > 1:
-        cli.main.commands.get(sys.argv[1])  # This imports the subcommand.
+    if words:
+        cli.main.commands.get(words[0])  # This imports the subcommand.
     gc.freeze()
     gc.enable()
     cli.main()
+
+
+def _prepare_for_workers() -> None:
+    """Make this process ready to fork gevent workers. This must precede all other imports."""
+    # macOS can abort a forked worker when it first looks up a host name or a proxy. It reads this
+    # variable only when a program starts.
+    if sys.platform == "darwin" and os.environ.get(_FORK_SAFETY) != "YES":
+        os.environ[_FORK_SAFETY] = "YES"
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - The same command.
+    import_module("gevent.monkey").patch_all()
 
 
 if __name__ == "__main__":

@@ -1,18 +1,17 @@
 """Implement `restante serve`: run the startup checks, prepare the demo, and start gunicorn.
 
-gunicorn starts in a new interpreter, because gevent must patch the standard library before anything
-else is imported.
+All three happen in one process, in which `__main__` has let gevent patch the standard library.
 """
 
 from __future__ import annotations
 
 import errno
+import gc
 import logging
 import os
 import re
 import socket
 import sys
-import tempfile
 import time
 from pathlib import Path
 from typing import Any
@@ -35,11 +34,10 @@ from restante_server.cli.base import command
 from restante_server.cli.demo import create_demo_link, format_demo_banner, make_demo
 from restante_server.cli.output import format_result
 from restante_server.cli.public_url import save_public_url
-from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
+from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
-from restante_server.environment import FILE_SUFFIX
 from restante_server.logs import configure_logging
-from restante_server.run_dir import run_folder
+from restante_server.run_dir import metrics_folder, run_folder
 from restante_server.startup import check_environment
 
 DEFAULT_PORT = 8000
@@ -156,7 +154,7 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     text = f"Restante is running at {settings.public_url}"
     if settings.embedded:
         make_database_file(settings.database_file)
-        lock_for_serving(settings.database_file)  # The lock survives exec and fork.
+        lock_for_serving(settings.database_file)  # The lock survives the fork.
     require_free_port(host, port)
     engine = make_engine(settings.database_url, busy_seconds=10)
     try:
@@ -196,7 +194,11 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     finally:
         engine.dispose()
     save_public_url(settings)
-    exec_gunicorn(
+    _prepare_environment(settings)
+    gc.disable()  # Imported objects live until exit, so scanning them would only delay the start.
+    from restante_server.serving import application  # noqa: PLC0415 - It needs that environment.
+
+    application.run(
         settings,
         host=host,
         port=port,
@@ -247,46 +249,10 @@ def _count_workers(settings: Settings, requested: int | None) -> int:
     return 1
 
 
-def exec_gunicorn(
-    settings: Settings, *, host: str, port: int, workers: int, banner: str, local_demo: bool
-) -> None:
-    """Replace this process with gunicorn. This function does not return.
-
-    The caller has checked the settings and, for SQLite, taken the lock that allows only one server.
-    `banner` is printed once the server is ready. `local_demo` is passed on to `create_app`.
-    """
-    folder = run_folder(settings.database_url)
-    options = ["--host", host, "--port", str(port), "--workers", str(workers)]
-    options += ["--banner-fd", str(_write_banner_file(banner, folder))]
-    options += ["--local-demo"] if local_demo else []
+def _prepare_environment(settings: Settings) -> None:
+    """Set the variables that gunicorn and prometheus_client read when they are imported."""
     # These belong to some other gunicorn application, and gunicorn would act on them.
-    ignored_prefixes = ("GUNICORN_", "WEB_CONCURRENCY", "FORWARDED_ALLOW_IPS", "SCRIPT_NAME")
-    environment = {
-        name: text for name, text in os.environ.items() if not name.startswith(ignored_prefixes)
-    }
-    # These values depend on the options and on the database, so the workers cannot derive them.
-    for name in ("public_url", "database_slots", "database_job_slots"):
-        environment.pop(f"{PREFIX}{name.upper()}{FILE_SUFFIX}", None)
-        environment[PREFIX + name.upper()] = str(getattr(settings, name))
-    # Otherwise macOS can abort a forked worker when it first looks up a host name or a proxy.
-    environment["OBJC_DISABLE_INITIALIZE_FORK_SAFETY"] = "YES"
-    # -P keeps the current directory, which may hold a config.py or app.py, out of sys.path.
-    program = [sys.executable, "-P", "-m", "restante_server.serving.application"]
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os.execve(  # noqa: S606 - It runs the current interpreter.
-        sys.executable, [*program, *options], environment
-    )
-
-
-def _write_banner_file(banner: str, folder: Path) -> int:
-    """Write the banner to a temporary file, and return a descriptor that survives exec.
-
-    The banner can contain a sign-in link, so it must not be passed in the environment.
-    """
-    with tempfile.TemporaryFile(dir=folder) as file:
-        file.write(banner.encode())
-        file.flush()
-        descriptor = os.dup(file.fileno())
-    os.set_inheritable(descriptor, True)
-    return descriptor
+    prefixes = ("GUNICORN_", "WEB_CONCURRENCY", "FORWARDED_ALLOW_IPS", "SCRIPT_NAME")
+    for name in [name for name in os.environ if name.startswith(prefixes)]:
+        del os.environ[name]
+    os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(run_folder(settings.database_url)))

@@ -1,53 +1,30 @@
-"""The gunicorn application that `restante serve` replaces itself with.
+"""Run the Flask application in gunicorn. `restante serve` prepares the process for this module."""
 
-It runs as `python -m restante_server.serving.application`. The order of the first statements
-matters: gevent must patch the standard library first, and `PROMETHEUS_MULTIPROC_DIR` must be set
-before prometheus_client is imported.
-"""
-
-# ruff: noqa: E402 - gevent must patch the standard library before any other import.
 from __future__ import annotations
 
 import gc
-
-from gevent import monkey
-
-gc.disable()  # Imported objects live until exit, so scanning them would only delay the start.
-monkey.patch_all()
-
-import argparse
 import logging
 import os
 import resource
 import sys
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
+from gevent import get_hub
 from gunicorn.app.base import BaseApplication
 from gunicorn.glogging import Logger
 
 from restante.storage.mysql.lost_commits import SharedMark
-from restante_server.config import load_settings
-from restante_server.run_dir import metrics_folder, run_folder
-
-settings = load_settings()
-folder = run_folder(settings.database_url)
-os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
-
-# Import the application once, so that all workers share its modules. Each worker creates its own
-# objects after the fork.
 from restante_server import metrics
 from restante_server.app_loader import import_app
+from restante_server.config import Settings
 from restante_server.extensions import AppState
 from restante_server.jobs.runtime import Runtime
-from restante_server.logs import configure_logging, make_formatter
+from restante_server.run_dir import metrics_folder, run_folder
 from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
 
-app = import_app()
-gc.freeze()  # Keeps the memory allocated so far shared after the fork.
-gc.enable()
 log = logging.getLogger("restante.serving")
 
 SHARED_MEMORY_DIR = "/dev/shm"  # noqa: S108 - gunicorn unlinks its file immediately.
@@ -62,20 +39,21 @@ MIN_ANONYMOUS_BYTES = 32 * 1024 * 1024
 
 
 class GunicornLogger(Logger):
-    """A gunicorn logger that uses Restante's log format."""
+    """A gunicorn logger that writes to Restante's log."""
 
     def setup(self, cfg: Any) -> None:
         super().setup(cfg)
-        for handler in self.error_log.handlers:
-            handler.setFormatter(make_formatter(settings.log_format))
+        self.error_log.handlers.clear()
+        self.error_log.propagate = True
 
 
 class GunicornApplication(BaseApplication):
     """The gunicorn application. Each worker uses it to create its Flask application and jobs."""
 
-    def __init__(self, options: dict[str, Any], *, local_demo: bool) -> None:
+    def __init__(self, settings: Settings, options: dict[str, Any], *, local_demo: bool) -> None:
+        # All workers share the application's modules. Each creates its own objects after the fork.
+        self._create_app = partial(import_app().create_app, settings, local_demo=local_demo)
         self._options = options
-        self._local_demo = local_demo
         self._flask: Any = None
         self._mark = SharedMark()
         super().__init__()
@@ -85,7 +63,7 @@ class GunicornApplication(BaseApplication):
             self.cfg.set(name, value)
 
     def load(self) -> Any:
-        self._flask = app.create_app(settings, local_demo=self._local_demo)
+        self._flask = self._create_app(with_migrate=False)
         return self._flask
 
     @property
@@ -110,7 +88,7 @@ class GunicornApplication(BaseApplication):
                 "Lowered the stream limit to fit the limit on open files.",
                 extra={"tag": "streams_limited", "to": streams.limit, "files": files},
             )
-        return Runtime(self.state, folder, self._mark)
+        return Runtime(self.state, run_folder(self.state.settings.database_url), self._mark)
 
     def make_connections(self) -> OpenConnections:
         """Create the table of this worker's client connections."""
@@ -124,12 +102,14 @@ class GunicornApplication(BaseApplication):
 
         # A request that waits for its turn keeps its connection.
         state.scheduler.max_queued = get_capacity() // 10
-        anonymous_bytes = max(MIN_ANONYMOUS_BYTES, 8 * settings.payload_limit_bytes)
+        anonymous_bytes = max(MIN_ANONYMOUS_BYTES, 8 * state.settings.payload_limit_bytes)
         on_evict = partial(state.metrics.record_wait, "client", 0, granted=False)
         return OpenConnections(get_capacity, anonymous_bytes, on_evict)
 
 
-def gunicorn_options(host: str, port: int, workers: int, banner: str) -> dict[str, Any]:
+def gunicorn_options(
+    settings: Settings, host: str, port: int, workers: int, banner: str
+) -> dict[str, Any]:
     """Return gunicorn's settings. `worker_connections` limits streams and requests together."""
     return {
         "bind": f"[{host}]:{port}" if ":" in host else f"{host}:{port}",
@@ -166,11 +146,6 @@ def print_banner(banner: str, worker: RestanteWorker) -> None:
             sys.stdout.flush()
 
 
-def read_banner(descriptor: int) -> str:
-    """Read the startup message from the file descriptor that `restante serve` passed on."""
-    return os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode()
-
-
 def on_worker_exit(arbiter: Any, worker: RestanteWorker) -> None:
     """Remove the gauges of a worker that has exited."""
     metrics.remove_process_gauges(worker.pid)
@@ -188,29 +163,24 @@ def raise_file_limit() -> None:
         files //= 2
 
 
-def main() -> None:
-    """Run gunicorn until a signal stops it."""
-    parser = argparse.ArgumentParser(prog="restante serve")
-    parser.add_argument("--host", required=True)
-    parser.add_argument("--port", type=int, required=True)
-    parser.add_argument("--workers", type=int, required=True)
-    parser.add_argument(
-        "--banner-fd",
-        type=int,
-        required=True,
-        help="a file descriptor from which to read the startup message",
-    )
-    parser.add_argument("--local-demo", action="store_true")
-    args = parser.parse_args()
-    configure_logging(settings.log_format)
+def run(
+    settings: Settings, *, host: str, port: int, workers: int, banner: str, local_demo: bool
+) -> NoReturn:
+    """Run gunicorn until a signal stops it, and exit.
+
+    The caller has checked the settings and, for SQLite, taken the lock that allows only one server.
+    `banner` is printed once the server is ready. `local_demo` is passed on to `create_app`.
+    """
     raise_file_limit()
-    metrics.delete_stale_files(metrics_folder(folder))
+    metrics.delete_stale_files(metrics_folder(run_folder(settings.database_url)))
+    options = gunicorn_options(settings, host, port, workers, banner)
+    application = GunicornApplication(settings, options, local_demo=local_demo)
+    get_hub().threadpool.size = 0  # A DNS lookup has started a thread, and a fork must copy none.
+    gc.freeze()  # Keeps the memory allocated so far shared after the fork.
+    gc.enable()
     code = 1
     try:
-        GunicornApplication(
-            gunicorn_options(args.host, args.port, args.workers, read_banner(args.banner_fd)),
-            local_demo=args.local_demo,
-        ).run()
+        application.run()
         code = 0
     except SystemExit as exit_error:
         code = (
@@ -227,7 +197,3 @@ def main() -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(code)
-
-
-if __name__ == "__main__":
-    main()

@@ -25,7 +25,7 @@ WORKER = "restante_agent.worker.loop"
 UNUSED_MODULES = {
     "restante": {"sqlalchemy", "pydantic"},
     "restante agent create": {"alembic", "authlib", "flask", "gevent", "structlog"},
-    "restante serve": {"alembic", "authlib", "flask", "gevent"},
+    "restante serve": {"alembic", "authlib", "flask", "gunicorn", "prometheus_client"},
     # prometheus_client reads its folder on import, so an early import hides the command's metrics.
     "restante maintain": {"prometheus_client"},
     "restante-agent": {"anyio", "httpx2", "rich", "restante_agent.types"},
@@ -48,6 +48,12 @@ def test_command_does_not_import_unused_modules(command: str) -> None:
     imported = list_imports(f"from {ENTRY_POINTS[program]} import main; main()", *words, "--help")
     assert "click" in imported
     assert imported & UNUSED_MODULES[command] == set()
+
+
+def test_server_does_not_import_what_few_requests_need() -> None:
+    imported = list_imports("import app, restante_server.serving.application")
+    assert "gunicorn" in imported
+    assert imported & {"alembic", "mcp_types", "blueprints.mcp.tools"} == set()
 
 
 def test_client_does_not_import_the_worker() -> None:
