@@ -5,7 +5,7 @@ import { isObject, randomId } from "./encoding.js";
 import { ConfigurationError, StaleClaim } from "./errors.js";
 import { parseBody } from "./http.js";
 import { toFields } from "./options.js";
-import { addEventFields, toPublication, toRelease, withType } from "./publication.js";
+import { addEventFields, toMessage, toRelease } from "./publication.js";
 import { ASK_SCOPE, isReplayed, joinScopes, parseResults, publishScope, segment, withDefaults, withQuestions } from "./requests.js";
 import * as resources from "./resources.js";
 import { NotificationStream } from "./stream.js";
@@ -39,13 +39,13 @@ export class Client {
     }
     const { idempotency_key: key, ...fields } = toFields(isObject(first) ? second : third);
     const publication = isObject(first) ? { ...first, ...fields } : { ...fields, to: first, payload: second };
-    return sendPublish(this.core, toPublication(withType(publication, "message")), key);
+    return sendPublish(this.core, toMessage(publication), key);
   }
 
   async publishMany(publications, options) {
     if (!Array.isArray(publications)) throw new ConfigurationError("publishMany takes an array of publications.");
     const { idempotency_key: key, ...shared } = toFields(options);
-    return sendPublish(this.core, publications.map((item) => toPublication({ ...item, ...shared })), key);
+    return sendPublish(this.core, publications.map((item) => toMessage({ ...item, ...shared })), key);
   }
 
   async ask(to, payload, options) {

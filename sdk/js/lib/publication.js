@@ -17,8 +17,9 @@ export function toPublication(value) {
 }
 
 /** Return a publication with `type`, unless the publication or its payload has a type. */
-export const withType = (value, type) => ((value.type ?? value.payload?.type) == null ? { ...value, type } : value);
+const withType = (value, type) => ((value.type ?? value.payload?.type) == null ? { ...value, type } : value);
 
+export const toMessage = (value) => withType(toPublication(value), "message");
 export const toQuestion = (value) => withType(toPublication(value), "request");
 
 /** Return the fields of a release, with its question converted and with the delay of its AttemptFailed. */

@@ -3,7 +3,7 @@ import { randomId } from "./encoding.js";
 import { ConfigurationError, NotFound, UnexpectedResponse } from "./errors.js";
 import { parseBody } from "./http.js";
 import { checkNames, toFields } from "./options.js";
-import { toPublication, withType } from "./publication.js";
+import { toMessage, toPublication } from "./publication.js";
 import * as requests from "./requests.js";
 
 const { fetchPublishScope, getDefaultProject, joinScopes, listAll, publishScope, segment } = requests;
@@ -185,7 +185,7 @@ async function requestSchedule(core, method, scheduleId, options, body) {
 }
 
 async function toRecurringEvent(core, publication) {
-  const event = withType(toPublication(publication), "message");
+  const event = toMessage(publication);
   return { ...event, project: event.project ?? (await getDefaultProject(core, [event])) };
 }
 
