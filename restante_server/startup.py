@@ -15,10 +15,9 @@ log = logging.getLogger("restante.start")
 def check_environment() -> None:
     """Log the variables that have no effect, and raise SettingsError if tracing cannot work."""
     warn_about_unknown_variables()
-    for name in [
-        name for name, text in os.environ.items() if name.startswith("OTEL_") and not text
-    ]:
-        del os.environ[name]  # The specification treats these as unset, but the SDK does not.
+    for name, text in list(os.environ.items()):
+        if name.startswith("OTEL_") and not text:
+            del os.environ[name]  # The specification treats it as unset, but the SDK does not.
     if is_tracing_configured(os.environ) and not is_exporter_installed():
         log.warning(MISSING_EXPORTER, extra={"tag": "tracing_off"})
     if error := find_tracing_error(os.environ):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Concatenate, ParamSpec, TypeVar
+from functools import partial
+from typing import TypeVar
 
 import click
 from sqlalchemy.orm import Session
@@ -23,7 +24,6 @@ from restante_server.cli.create import format_credentials
 from restante_server.cli.output import print_result
 from restante_server.cli.transactions import run_as_admin
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 scopes_argument = click.argument("scopes", metavar="SCOPE...", nargs=-1, required=True)
@@ -200,10 +200,9 @@ def _set_status(
 
 
 def _rotate_secret(tenant: str, kind: PrincipalKind, reference: str, *, keep_old: bool) -> None:
+    rotate = partial(rotate_secret, keep_old=keep_old)
     try:
-        client, (created, secret, revoked) = _run_on_client(
-            tenant, kind, reference, rotate_secret, keep_old=keep_old
-        )
+        client, (created, secret, revoked) = _run_on_client(tenant, kind, reference, rotate)
     except TooManyKeys:
         raise TooManyKeys(
             f"The {kind} already has two secrets, so run `restante {kind} revoke-old-secrets` "
@@ -220,18 +219,13 @@ def _rotate_secret(tenant: str, kind: PrincipalKind, reference: str, *, keep_old
 
 
 def _run_on_client(
-    tenant: str,
-    kind: PrincipalKind,
-    reference: str,
-    change: Callable[Concatenate[Session, AdminCaller, PrincipalKind, str, P], T],
-    *args: P.args,
-    **kwargs: P.kwargs,
+    tenant: str, kind: PrincipalKind, reference: str, change: Callable[..., T]
 ) -> tuple[Client, T]:
-    """Lock a client and change it. Return the client and the result."""
+    """Lock a client and call `change(session, admin, kind, id)`. Return the client and the result."""
 
     def work(session: Session, admin: AdminCaller) -> tuple[Client, T]:
         client = _lock_client(session, admin, kind, reference)
-        return client, change(session, admin, kind, client.public_id, *args, **kwargs)
+        return client, change(session, admin, kind, client.public_id)
 
     return run_as_admin(tenant, work)
 

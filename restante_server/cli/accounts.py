@@ -19,7 +19,6 @@ from restante.members.manage import list_members, list_platform_admins
 from restante.models.accounts import Client, ClientStatus, OnQuarantine, PrincipalKind, Project
 from restante.models.members import Member
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
-from restante.storage.pagination import Page
 from restante_server.cli.base import (
     TENANT_HELP,
     command,
@@ -45,6 +44,7 @@ _UNSET_LIMITS = {
 status_option = click.option(
     "--status",
     type=click.Choice([status.value for status in ClientStatus]),
+    callback=lambda _context, _option, text: text and ClientStatus(text),
     help="List only clients with this status. By default, removed clients are omitted.",
 )
 
@@ -133,10 +133,10 @@ def update_project(
 @tenant_option
 @status_option
 @pagination_options
-def list_agents(tenant: str, status: str | None, **paging: Any) -> None:
+def list_agents(tenant: str, **options: Any) -> None:
     """List a tenant's agents, sorted by name. Secrets are never shown."""
-    page = _list_clients(tenant, PrincipalKind.AGENT, status, **paging).map(_serialize_agent)
-    print_page("agents", page, ("agent_id", "name", "status", "last_seen_at"))
+    page = run_as_admin(tenant, list_clients, PrincipalKind.AGENT, **options)
+    print_page("agents", page.map(_serialize_agent), ("agent_id", "name", "status", "last_seen_at"))
 
 
 @command("show", examples=["restante agent show --tenant acme packer"])
@@ -233,10 +233,10 @@ def build_a2a_urls(agent_id: str) -> dict[str, str]:
 @tenant_option
 @status_option
 @pagination_options
-def list_services(tenant: str, status: str | None, **paging: Any) -> None:
+def list_services(tenant: str, **options: Any) -> None:
     """List a tenant's services, sorted by name. Secrets are never shown."""
-    page = _list_clients(tenant, PrincipalKind.SERVICE, status, **paging).map(_serialize_client)
-    print_page("services", page, ("service_id", "name", "status"))
+    page = run_as_admin(tenant, list_clients, PrincipalKind.SERVICE, **options)
+    print_page("services", page.map(_serialize_client), ("service_id", "name", "status"))
 
 
 @command("list")
@@ -250,7 +250,7 @@ def print_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     else:
         page = run_as_admin(select_tenant(tenant), list_members, **paging)
     columns = ("member_id", "email", "role", "status", "signed_in_at")
-    print_page("members", page.map(_serialize_member), columns, "members")
+    print_page("members", page.map(_serialize_member), columns)
 
 
 def get_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
@@ -261,13 +261,6 @@ def get_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
             f"No agent in this tenant has the ID or name {reference!r}. Run `restante agent list`."
         )
     return found
-
-
-def _list_clients(
-    tenant: str, kind: PrincipalKind, status: str | None, **paging: Any
-) -> Page[Client]:
-    wanted = None if status is None else ClientStatus(status)
-    return run_as_admin(tenant, list_clients, kind, status=wanted, **paging)
 
 
 def _serialize_tenant(summary: TenantSummary) -> dict[str, Any]:

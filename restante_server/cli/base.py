@@ -63,30 +63,25 @@ class Command(click.Command):
         try:
             return super().invoke(ctx)
         except SettingsError as error:
-            raise click.ClickException("\n       ".join(error.errors)) from None
+            message = "\n       ".join(error.errors)
         except ValidationFailed as error:
             field_errors = error.members.get("errors", [])
-            raise click.ClickException(
-                "; ".join(f"{_name_parameter(f['pointer'])}: {f['detail']}" for f in field_errors)
-                or error.detail
-            ) from None
+            problems = (f"{_name_parameter(f['pointer'])}: {f['detail']}" for f in field_errors)
+            message = "; ".join(problems) or error.detail
         except RestanteError as error:
             cause = error.__cause__
             reason = f" The database said: {cause.orig}" if isinstance(cause, DBAPIError) else ""
-            raise click.ClickException(
-                escape_unprintable(error.detail + reason, keep="\n")
-            ) from None
+            message = escape_unprintable(error.detail + reason, keep="\n")
         except UnicodeEncodeError:
-            raise click.ClickException("An argument or a variable is not valid UTF-8.") from None
+            message = "An argument or a variable is not valid UTF-8."
         except OSError as error:
             if error.filename is None:
                 raise
-            raise click.ClickException(f"Cannot use {error.filename}: {error.strerror}.") from None
+            message = f"Cannot use {error.filename}: {error.strerror}."
         except DBAPIError as error:
-            raise click.ClickException(
-                f"The database returned an error: {error.orig}. Run `restante doctor` to check the "
-                "database."
-            ) from None
+            remedy = "Run `restante doctor` to check the database."
+            message = f"The database returned an error: {error.orig}. {remedy}"
+        raise click.ClickException(message)
 
 
 class Group(SuggestingGroup):

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import functools
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from restante_server.cli.audit import describe_verification, verify_audit_log
 from restante_server.cli.base import Group
-from restante_server.cli.output import print_notice, print_result
+from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import (
     COMMAND_READ_TIMEOUT_SECONDS,
@@ -171,19 +171,24 @@ def db_copy(url: str) -> None:
         open_idle_database(target_settings, "target") as target,
         Progress("Copying", unit="rows") as progress,
     ):
-        contents, source_state = source.run(lambda session: _copy_tables(session, target, progress))
+
+        def copy_tables(session: Session) -> tuple[Any, ...]:
+            before = copy.load_epoch_row(session), copy.checksum_activity(session)
+            return *before, copy.copy(session, target, progress.print_line, progress.advance)
+
+        epoch, activity, contents = source.run(copy_tables)
         _require_idle(source, "source")
-        if source.run(copy.checksum_activity) != source_state[1]:
+        if source.run(copy.checksum_activity) != activity:
             raise CopyError(
                 "The source database changed during the copy, so the copy is incomplete. Stop all "
                 "Restante processes, empty the target, run `restante db upgrade` on it, and copy "
                 "again."
             )
         chains = _require_intact_audit_log(target, progress)
-        target.run(lambda session: copy.finish(session, source_state[0]))
+        target.run(lambda session: copy.finish(session, epoch))
         target.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_COPIED))
     result = {
-        "epoch_id": source_state[0]["epoch_id"],
+        "epoch_id": epoch["epoch_id"],
         "rows": sum(content.rows for content in contents.values()),
         "tables": {name: content.rows for name, content in contents.items()},
         "left_out": {table.name: why for table, why in copy.SKIPPED_TABLES.items()},
@@ -261,11 +266,8 @@ def _load_sqlite_settings() -> Settings:
 
 def _check_secret_key(settings: Settings) -> None:
     if not settings.secret_key.get_secret_value():
-        in_file = (
-            f", or copy it to {settings.instance / instance_dir.SECRET_FILE}"
-            if settings.embedded
-            else ""
-        )
+        key_file = settings.instance / instance_dir.SECRET_FILE
+        in_file = f", or copy it to {key_file}" if settings.embedded else ""
         raise click.ClickException(
             f"The secret key is missing. Set RESTANTE_SECRET_KEY to the saved key{in_file}."
         )
@@ -304,28 +306,22 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         inboxes = 0
         while last is not None:
             last, count = database.run(
-                functools.partial(
-                    restore.restore_inboxes, after=last, skip_count=restore_log.skip_count
-                )
+                partial(restore.restore_inboxes, after=last, skip_count=restore_log.skip_count)
             )
             inboxes += count
             progress.advance(count)
         progress.start_step("Recovering memory, rooms and logins")
         last = b""
         while last is not None:
-            last = database.run(functools.partial(restore.restore_memory, after=last))
+            last = database.run(partial(restore.restore_memory, after=last))
         database.run(restore.restore_rooms)
         ended = database.run(restore.end_logins)
         database.run(restore.delete_stream_records)
         new_epoch = database.run(epochs.begin)
         restore_log.record(new_epoch.id)
         database.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_RESTORED))
-    result = {
-        "epoch_id": new_epoch.id,
-        "inboxes": inboxes,
-        "logins": ended.logins,
-        "sessions": ended.sessions,
-    }
+    result = {"epoch_id": new_epoch.id, "inboxes": inboxes}
+    result |= serialize_fields(ended, "logins", "sessions")
     return result, (
         f"Inboxes with a new epoch: {inboxes}. Their agents will be told to reload their state.\n"
         f"Device logins revoked: {ended.logins}. Those devices must sign in again.\n"
@@ -348,12 +344,6 @@ def _require_idle(database: Database, label: str) -> None:
             "serve` and `restante maintain` first. If a process was killed, wait 30 seconds and "
             "try again."
         )
-
-
-def _copy_tables(source: Session, target: Database, progress: Progress) -> Any:
-    """Copy all tables. Return their contents, and the source's history and write marker."""
-    source_state = copy.load_epoch_row(source), copy.checksum_activity(source)
-    return copy.copy(source, target, progress.print_line, progress.advance), source_state
 
 
 def _require_intact_audit_log(database: Database, display: Progress) -> VerificationProgress:

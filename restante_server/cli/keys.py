@@ -53,9 +53,7 @@ def keys_rotate(emergency: str | None) -> None:
 
 
 def _describe_rotation(rotation: RotationResult, removed: str | None) -> list[str]:
-    lines = (
-        [] if removed is None else [f"Removed {removed}. Everything that it signed is now invalid."]
-    )
+    lines = [f"Removed {removed}. Everything that it signed is now invalid."] if removed else []
     signing: set[str] = set()
     for key in rotation.keys:
         label = f"{key.kid} ({key.purpose})"
@@ -121,20 +119,12 @@ def secrets_rotate() -> None:
 def _reencrypt_column(
     database: Database, column: EncryptedColumn, secret_keys: tuple[str, ...], progress: Progress
 ) -> dict[str, Any]:
-    reencrypted = unchanged = 0
-    undecryptable: list[str] = []
-    after, more = None, True
-    while more:
-        batch = database.run(
-            partial(reencrypt_batch, target=column, secret_keys=secret_keys, after=after)
-        )
-        reencrypted += batch.reencrypted
-        unchanged += batch.already_current
-        undecryptable += batch.undecryptable
+    totals: dict[str, Any] = {"reencrypted": 0, "already_current": 0, "undecryptable": []}
+    reencrypt, after = partial(reencrypt_batch, target=column, secret_keys=secret_keys), None
+    while True:
+        batch = database.run(partial(reencrypt, after=after))
+        for name in totals:
+            totals[name] += getattr(batch, name)
         progress.advance(batch.reencrypted + batch.already_current)
-        after, more = batch.after, batch.after is not None
-    return {
-        "reencrypted": reencrypted,
-        "already_current": unchanged,
-        "undecryptable": undecryptable,
-    }
+        if (after := batch.after) is None:
+            return totals

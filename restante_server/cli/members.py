@@ -19,7 +19,7 @@ from restante.models.auth import Login
 from restante.models.members import LinkPurpose, Member, Role
 from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import print_members
-from restante_server.cli.base import TENANT_HELP, Group
+from restante_server.cli.base import TENANT_HELP, Group, combine_options
 from restante_server.cli.if_missing import (
     describe_creation,
     get_or_create,
@@ -42,6 +42,9 @@ _tenant_option = click.option(
 _email_option = click.option(
     "--email", required=True, metavar="EMAIL", help="The member's email address."
 )
+
+
+_member_options = combine_options(_tenant_option, _email_option)
 
 
 @click.group(cls=Group)
@@ -101,8 +104,7 @@ def member_invite(tenant: str | None, email: str, role: str, *, if_missing: bool
 
 
 @member.command("link", examples=["restante member link --email ada@example.com"])
-@_tenant_option
-@_email_option
+@_member_options
 def member_link(tenant: str | None, email: str) -> None:
     """Print a sign-in link for a member.
 
@@ -115,8 +117,7 @@ def member_link(tenant: str | None, email: str) -> None:
 
 
 @member.command("unbind")
-@_tenant_option
-@_email_option
+@_member_options
 def member_unbind(tenant: str | None, email: str) -> None:
     """Unlink a member from the identity provider.
 
@@ -128,8 +129,7 @@ def member_unbind(tenant: str | None, email: str) -> None:
 
 
 @member.command("disable")
-@_tenant_option
-@_email_option
+@_member_options
 @click.option(
     "--revoke-logins",
     is_flag=True,
@@ -174,8 +174,7 @@ def member_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> No
 
 
 @member.command("enable")
-@_tenant_option
-@_email_option
+@_member_options
 def member_enable(tenant: str | None, email: str) -> None:
     """Allow a disabled member to sign in again.
 

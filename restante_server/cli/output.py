@@ -37,14 +37,12 @@ def print_notice(text: str) -> None:
     click.echo(text, err=True)
 
 
-def print_page(
-    name: str, page: Page[dict[str, Any]], columns: Sequence[str], noun: str = ""
-) -> None:
+def print_page(name: str, page: Page[dict[str, Any]], columns: Sequence[str]) -> None:
     """Print a page as JSON, or as a table with the next page's token on standard error."""
     cells = [columns, *([format_cell(row[column]) for column in columns] for row in page.items)]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     lines = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in cells]
-    text = "\n".join(lines) if page.items else f"No {noun or name}."
+    text = "\n".join(lines) if page.items else f"No {name}."
     print_result({name: page.items, "next_page_token": page.next_token}, text)
     if page.next_token is not None and not wants_json():
         print_notice(f"For the next page, repeat the command with --page-token {page.next_token}")

@@ -33,7 +33,6 @@ from restante.reporting.event_detail import VisibleContent, inspect_event, read_
 from restante.reporting.event_labels import load_labels
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
-from restante.storage.transaction import Database
 from restante_server.cli import base, output
 from restante_server.cli.accounts import get_agent
 from restante_server.cli.jobs import finish_job
@@ -318,7 +317,10 @@ def _run_bulk_action(
             if request.action is BulkAction.REDRIVE and (count := _count_unsafe(preview)):
                 output.print_notice(_MAY_REPEAT.format(count))
             while not dry_run and preview.total and _has_more(finished):
-                finished.append(_run_job(database, admin, request, progress))
+                job_id = database.run(lambda session: jobs.start_job(session, admin, request))
+                label = "Redriving" if request.action is BulkAction.REDRIVE else "Discarding"
+                progress.start_step(label, unit="events")
+                finished.append(finish_job(database, admin, job_id, progress))
         except ValidationFailed as error:
             raise _name_event(error, event_ids) from None
     _print_outcome(request, preview, finished, dry_run=dry_run)
@@ -343,16 +345,6 @@ def _name_event(error: ValidationFailed, event_ids: Sequence[str]) -> Validation
             event_id = event_ids[int(match[1])]
             return ValidationFailed(f"Nothing was changed. {event_id!r} {problem['detail']}")
     return error
-
-
-def _run_job(
-    database: Database, admin: AdminCaller, request: BulkRequest, progress: Progress
-) -> BulkJob:
-    """Start a job and process it until it ends."""
-    job_id = database.run(lambda session: jobs.start_job(session, admin, request))
-    label = "Redriving" if request.action is BulkAction.REDRIVE else "Discarding"
-    progress.start_step(label, unit="events")
-    return finish_job(database, admin, job_id, progress)
 
 
 def _print_outcome(

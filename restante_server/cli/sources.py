@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
+from functools import partial
 from typing import Any, BinaryIO
 
 import click
@@ -44,6 +45,15 @@ _SETTINGS = [
     column.name for column in Source.__table__.columns if column.name not in _RECORD_FIELDS
 ]
 
+recipient_option = partial(
+    click.option,
+    "--recipient",
+    "--to",
+    "recipients",
+    multiple=True,
+    metavar="AGENT",
+    help=RECIPIENT_HELP,
+)
 source_argument = click.argument("reference", metavar="SOURCE")
 setting_options = base.combine_options(
     click.option(
@@ -120,15 +130,7 @@ def source() -> None:
     help=f"The provider, or how it signs its deliveries: {', '.join(Scheme)}.",
 )
 @click.option("--project", required=True, metavar="SLUG", help="The project of the events.")
-@click.option(
-    "--recipient",
-    "--to",
-    "recipients",
-    required=True,
-    multiple=True,
-    metavar="AGENT",
-    help=RECIPIENT_HELP,
-)
+@recipient_option(required=True)
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @setting_options
 @secret_option
@@ -178,7 +180,7 @@ def list_tenant_sources(tenant: str, **paging: Any) -> None:
     """List a tenant's sources, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, manage.list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
-    print_page("sources", page.map(_serialize), columns, "sources")
+    print_page("sources", page.map(_serialize), columns)
 
 
 @source.command("show", examples=["restante source show --tenant acme github"])
@@ -208,9 +210,7 @@ def show(tenant: str, reference: str) -> None:
 @source_argument
 @click.option("--name", help="The new name.")
 @click.option("--project", metavar="SLUG", help="The new project.")
-@click.option(
-    "--recipient", "--to", "recipients", multiple=True, metavar="AGENT", help=RECIPIENT_HELP
-)
+@recipient_option()
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @click.option("--all-types", is_flag=True, help="Publish every event type.")
 @setting_options

@@ -46,14 +46,8 @@ def make_relay(
     """Create this process's webhook relay. With `tracer_provider`, each delivery gets a span."""
     keys = ServerKeys(settings.secret_keys, KeyPurpose.WEBHOOK)
     secrets = CallbackSecrets(settings.secret_keys)
-    return Relay(
-        database,
-        egress,
-        secrets,
-        keys,
-        map_parallel=deliver_in_parallel,
-        tracing=make_delivery_tracing(tracer_provider),
-    )
+    tracing = make_delivery_tracing(tracer_provider)
+    return Relay(database, egress, secrets, keys, map_parallel=deliver_in_parallel, tracing=tracing)
 
 
 def deliver_in_parallel(

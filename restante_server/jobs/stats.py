@@ -26,6 +26,7 @@ from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import ActivityCounts, CounterBuffer, CounterKey, add_counts
 from restante.reporting.stats.depths import InboxDepth, list_sampled_tenants, measure_depths
 from restante.reporting.stats.inbox_history import write_depth_history
+from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.stats.tenant_history import write_tenant_depths
 from restante.storage.clock import database_now
@@ -107,15 +108,13 @@ def _compute_sample(
     oldest = min((total.oldest_at for total in totals.values() if total.oldest_at), default=None)
     deepest = heapq.nlargest(TOP_INBOXES, ((total.pending, key) for key, total in totals.items()))
     values: samples.SampleValues = {
-        (encode_id(Prefix.AGENT, recipient_id), samples.Measure.PENDING): count
+        (encode_id(Prefix.AGENT, recipient_id), Measure.PENDING): count
         for count, recipient_id in deepest
     }
-    values[samples.GLOBAL_SCOPE, samples.Measure.PENDING] = pending
-    values[samples.GLOBAL_SCOPE, samples.Measure.DEPTH_OF_THE_REST] = pending - sum(
-        count for count, _ in deepest
-    )
-    values[samples.GLOBAL_SCOPE, samples.Measure.OLDEST_PENDING_AGE] = _age_seconds(oldest, now)
-    values[samples.GLOBAL_SCOPE, samples.Measure.OLDEST_TIMER_AGE] = _age_seconds(oldest_timer, now)
+    values[GLOBAL_SCOPE, Measure.PENDING] = pending
+    values[GLOBAL_SCOPE, Measure.DEPTH_OF_THE_REST] = pending - sum(count for count, _ in deepest)
+    values[GLOBAL_SCOPE, Measure.OLDEST_PENDING_AGE] = _age_seconds(oldest, now)
+    values[GLOBAL_SCOPE, Measure.OLDEST_TIMER_AGE] = _age_seconds(oldest_timer, now)
     return values
 
 

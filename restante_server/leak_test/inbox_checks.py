@@ -69,13 +69,9 @@ def check_stale_claims(sandbox: Sandbox) -> str:
         Ack(stale.id, stale.generation),
         Release(stale.id, stale.generation, error=TEST_FAILURE),
     ):
-        expect(
-            _is_stale(inbox, settlement),
-            f"a stale {type(settlement).__name__.lower()} was accepted",
-        )
-        expect(
-            inbox.rows() == before, f"a stale {type(settlement).__name__.lower()} changed the event"
-        )
+        name = type(settlement).__name__.lower()
+        expect(_is_stale(inbox, settlement), f"a stale {name} was accepted")
+        expect(inbox.rows() == before, f"a stale {name} changed the event")
     first = inbox.settle(Ack(current.id, current.generation))
     expect(
         inbox.settle(Ack(current.id, current.generation)) == first,

@@ -18,6 +18,7 @@ from restante_server.leak_test.sandbox import (
     GuaranteeViolated,
     Sandbox,
     create_sandbox,
+    expect,
 )
 
 CHECKS: dict[str, Callable[[Sandbox], str]] = {
@@ -89,8 +90,5 @@ def _check_deletions(deletions: schema_checks.DeletionMonitor) -> str:
         raise GuaranteeViolated(
             f"a statement deleted a quarantined event: {deletions.violations[0]}"
         )
-    if not deletions.checked:
-        raise GuaranteeViolated(
-            "retention did not run, so there were no DELETE statements to check"
-        )
+    expect(deletions.checked, "retention did not run, so there were no DELETE statements to check")
     return f"none of {deletions.checked} DELETE statements touched a quarantined event"

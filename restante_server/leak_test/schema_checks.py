@@ -44,20 +44,14 @@ class _RollBack(Exception):
 
 def check_unique_idempotency(sandbox: Sandbox) -> str:
     """Check that the database rejects a duplicate idempotency key."""
-    key = {"key_hash": bytes(32)}
-    ids = {"principal_id": bytes(16), "producer_id": bytes(16), "recipient_id": bytes(16)}
-    rest = {
-        "request_hash": bytes(32),
-        "body_hash": bytes(32),
-        "result_ids": b"",
-        "claim_ref": bytes(16),
-    }
+    ids = ("principal_id", "producer_id", "recipient_id", "event_id", "claim_ref")
+    hashes = ("key_hash", "request_hash", "body_hash")
     for table in (IdempotencyKey.__table__, PublicationKey.__table__, ClaimRecord.__table__):
 
         def insert_twice(session: Session, table: Table = table) -> None:
             now = database_now(session)
-            values: dict[str, Any] = key | ids | rest | {"event_id": bytes(16)}
-            values |= {"created_at": now, "expires_at": now}
+            values: dict[str, Any] = {"result_ids": b"", "created_at": now, "expires_at": now}
+            values |= dict.fromkeys(ids, bytes(16)) | dict.fromkeys(hashes, bytes(32))
             row = {name: value for name, value in values.items() if name in table.c}
             session.execute(insert(table), row)
             session.execute(insert(table), row)
@@ -83,18 +77,17 @@ def check_row_constraints(sandbox: Sandbox) -> str:
     inbox.publish()
     now = inbox.run(database_now)
     row = dict(inbox.rows()[0]._mapping)  # noqa: SLF001 - It is public in SQLAlchemy.
+    change = update(InboxEvent).filter_by(event_id=row["event_id"]).values
     invalid = {
         "a duplicate sequence number": insert(InboxEvent).values(row | {"event_id": bytes(16)}),
         "a duplicate event ID": insert(InboxEvent).values(row | {"sequence_number": 2**40}),
-        "a claim without a deadline": _build_update(row, state=State.CLAIMED, consumer="x"),
-        "a claim without a consumer": _build_update(row, state=State.CLAIMED, claim_expires_at=now),
-        "a completed event without finished_at": _build_update(
-            row, state=State.COMPLETED, due_at=None
+        "a claim without a deadline": change(state=State.CLAIMED, consumer="x"),
+        "a claim without a consumer": change(state=State.CLAIMED, claim_expires_at=now),
+        "a completed event without finished_at": change(state=State.COMPLETED, due_at=None),
+        "a completed event with a timer": change(
+            state=State.COMPLETED, finished_at=now, due_at=now
         ),
-        "a completed event with a timer": _build_update(
-            row, state=State.COMPLETED, finished_at=now, due_at=now
-        ),
-        "an unknown state": _build_update(row, state=9, finished_at=now),
+        "an unknown state": change(state=9, finished_at=now),
     }
     for description, statement in invalid.items():
         is_rejected = _is_rejected(sandbox, lambda session, s=statement: session.execute(s))
@@ -115,10 +108,6 @@ def _is_rejected(sandbox: Sandbox, work: Any) -> bool:
     except DBAPIError:
         return True
     return False
-
-
-def _build_update(row: dict[str, Any], **values: Any) -> Any:
-    return update(InboxEvent).filter_by(event_id=row["event_id"]).values(**values)
 
 
 class DeletionMonitor:

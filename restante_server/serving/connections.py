@@ -74,10 +74,8 @@ class OpenConnections:
         self._charged[connection] = self._charged.get(connection, 0) + size
         self._free_bytes -= size
         if self._free_bytes < 0:
-            now, unfinished = (
-                time.monotonic(),
-                filter(ClientConnection.is_unfinished, self._charged),
-            )
+            now = time.monotonic()
+            unfinished = filter(ClientConnection.is_unfinished, self._charged)
             stalled = iter(sorted(unfinished, key=lambda other: -other.measure_stall(now)))
             while self._free_bytes < 0:
                 self._evict(next(stalled, connection))
