@@ -62,13 +62,11 @@ def list_tasks(call: A2ACall) -> Response:
         page = listing.list_tasks(
             session, channel, task_filter, limit=params.page_size, token=params.page_token or None
         )
+        tasks = serialize_tasks(
+            session, page.tasks, params.history_length, include_artifacts=params.include_artifacts
+        )
         return {
-            "tasks": serialize_tasks(
-                session,
-                page.tasks,
-                params.history_length,
-                include_artifacts=params.include_artifacts,
-            ),
+            "tasks": tasks,
             "nextPageToken": page.next_page_token or "",
             "pageSize": params.page_size,
             "totalSize": page.total,

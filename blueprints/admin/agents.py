@@ -58,15 +58,8 @@ class ClientsQuery(ListQuery):
 
     def load_page(self, session: Session, call: ApiRequest, kind: PrincipalKind) -> Page[Client]:
         """Return the page of agents or services that the parameters select."""
-        return list_clients(
-            session,
-            call.admin,
-            kind,
-            limit=self.limit,
-            token=self.page_token,
-            status=None if self.status is None else ClientStatus(self.status),
-            name=self.name,
-        )
+        status = None if self.status is None else ClientStatus(self.status)
+        return list_clients(session, call.admin, kind, status=status, name=self.name, **self.paging)
 
 
 class Agent(ResponseModel):
@@ -274,14 +267,7 @@ def create_agent(
 ) -> CreateAgentResponse:
     """Create an agent and return its client secret."""
     reject_idempotency_key(call)
-    agent = add_agent(
-        session,
-        call.admin,
-        name=body.name,
-        grants=body.grants or (),
-        capabilities=body.capabilities or (),
-        description=body.description,
-    )
+    agent = add_agent(session, call.admin, **body.model_dump(exclude_none=True))
     return CreateAgentResponse.of(agent)
 
 
@@ -332,12 +318,7 @@ def update_agent(
     session: Session, call: ApiRequest, agent_id: str, body: UpdateAgentRequest
 ) -> AgentDetail:
     """Update an agent's settings."""
-    changes = {
-        name: value
-        for name, value in body.model_dump(exclude_unset=True).items()
-        # A null limit restores the default, but a null list or `a2a` counts as omitted.
-        if value is not None or name not in ("capabilities", "a2a", "answered_by")
-    }
+    changes = body.dump_changes(ignore_null=("capabilities", "a2a", "answered_by"))
     agent = change_agent_and_answerers(session, call.admin, agent_id, changes)
     return _load_detail(session, agent)
 
@@ -356,7 +337,8 @@ def _agent_state_endpoint(rule: str, summary: str, description: str, **state: An
 )
 def disable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Block an agent's access until it is enabled again."""
-    return _change_status(session, call, agent_id, ClientStatus.DISABLED)
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, ClientStatus.DISABLED)
+    return _load_detail(session, agent)
 
 
 @_agent_state_endpoint(
@@ -366,7 +348,8 @@ def disable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDet
 )
 def enable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Restore a disabled agent's access."""
-    return _change_status(session, call, agent_id, ClientStatus.ACTIVE)
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, ClientStatus.ACTIVE)
+    return _load_detail(session, agent)
 
 
 @_agent_state_endpoint(
@@ -381,7 +364,8 @@ def enable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDeta
 )
 def remove_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Remove an agent permanently."""
-    return _change_status(session, call, agent_id, ClientStatus.REMOVED)
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, ClientStatus.REMOVED)
+    return _load_detail(session, agent)
 
 
 @_agent_state_endpoint(
@@ -405,13 +389,6 @@ def pause_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetai
 def resume_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Let a paused agent claim events again."""
     return _load_detail(session, set_agent_paused(session, call.admin, agent_id, paused=False))
-
-
-def _change_status(
-    session: Session, call: ApiRequest, agent_id: str, status: ClientStatus
-) -> AgentDetail:
-    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, status)
-    return _load_detail(session, agent)
 
 
 _GRANTS_EXAMPLE: dict[str, Any] = {

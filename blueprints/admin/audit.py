@@ -117,13 +117,12 @@ def list_audit_entries(session: Session, call: ApiRequest, query: AuditQuery) ->
     page = list_entries(
         session,
         caller.tenant_id,
-        limit=query.limit,
-        token=query.page_token,
         action=query.action,
         actor=_resolve_agent_name(session, caller.tenant_id, query.actor),
         target=_resolve_agent_name(session, caller.tenant_id, query.target),
         since=query.since,
         until=query.until,
+        **query.paging,
     )
     return AuditEntryList.of(page.map(_describe_entry))
 
@@ -135,8 +134,5 @@ def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) ->
 
 
 def _describe_entry(entry: audit.AuditEntry) -> AuditEntry:
-    return AuditEntry.of(
-        entry,
-        entry_id=entry.public_id,
-        actor={"kind": entry.current_actor_kind, "id": entry.actor_id},
-    )
+    actor = {"kind": entry.current_actor_kind, "id": entry.actor_id}
+    return AuditEntry.of(entry, entry_id=entry.public_id, actor=actor)

@@ -70,9 +70,7 @@ def list_tenant_callbacks(
 ) -> TenantCallbackList:
     """Return a page of the callbacks of all agents in the tenant."""
     status = None if query.status is None else CallbackStatus(query.status)
-    page = callbacks.list_for_review(
-        session, call.admin, limit=query.limit, token=query.page_token, status=status
-    )
+    page = callbacks.list_for_review(session, call.admin, status=status, **query.paging)
     return TenantCallbackList.of(page)
 
 
@@ -95,9 +93,7 @@ def list_tenant_callback_attempts(
     session: Session, call: ApiRequest, callback_id: str, query: ListQuery
 ) -> CallbackAttemptList:
     """Return a page of a callback's delivery attempts."""
-    page = list_attempts(
-        session, call.admin, callback_id, limit=query.limit, token=query.page_token
-    )
+    page = list_attempts(session, call.admin, callback_id, **query.paging)
     return CallbackAttemptList.of(page)
 
 

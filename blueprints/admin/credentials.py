@@ -118,9 +118,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
     )
     def list_page(session: Session, call: ApiRequest, query: ListQuery) -> CredentialList:
         public_id = call.path[id_parameter]
-        page = list_credentials(
-            session, call.admin, kind, public_id, limit=query.limit, token=query.page_token
-        )
+        page = list_credentials(session, call.admin, kind, public_id, **query.paging)
         return CredentialList.of(page)
 
     @router.post(

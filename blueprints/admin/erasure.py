@@ -20,7 +20,7 @@ from restante.erasure import agents, events
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 
-router = Router(admin, tag="Publishing")
+router = Router(admin, tag="Publishing", access=any_permission(Permission.DATA_ERASE))
 
 
 _EXAMPLE = {"reason": "Erasure request 4711."}
@@ -46,7 +46,6 @@ class ErasedEvent(ResponseModel):
 
 @router.post(
     "/events/<event_id>/erase",
-    access=any_permission(Permission.DATA_ERASE),
     summary="Erase an event",
     description="Permanently deletes an event's payload, result, progress, error texts, "
     "correlation ID and ordering key, with their copies in corrections, questions, delivery reports, "
@@ -67,7 +66,6 @@ def erase_event(
 
 @router.post(
     "/agents/<agent_id>/erase",
-    access=any_permission(Permission.DATA_ERASE),
     tag="Agents",
     summary="Erase a removed agent",
     description="Starts a job that erases every event that the agent received or published, and "

@@ -139,7 +139,7 @@ def create_project(session: Session, call: ApiRequest, body: CreateProjectReques
 )
 def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> ProjectList:
     """Return a page of the tenant's projects."""
-    page = load_projects(session, call.admin, limit=query.limit, token=query.page_token)
+    page = load_projects(session, call.admin, **query.paging)
     return ProjectList.of(page)
 
 

@@ -165,9 +165,7 @@ def list_quarantined_events(
 ) -> ApiResponse[QuarantinePage]:
     """Return a page of quarantined events, with the failure groups on the first page."""
     caller, event_filter = call.admin, query.to_filter(session, call.principal)
-    events, next_page_token = list_quarantined(
-        session, caller, event_filter, limit=query.limit, token=query.page_token
-    )
+    events, next_page_token = list_quarantined(session, caller, event_filter, **query.paging)
     groups = [] if query.page_token is not None else list_groups(session, caller, event_filter)
     return ApiResponse(
         {

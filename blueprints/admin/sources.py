@@ -237,7 +237,7 @@ def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest)
 )
 def list_sources(session: Session, call: ApiRequest, query: ListQuery) -> SourceList:
     """Return a page of the tenant's sources."""
-    page = manage.list_sources(session, call.admin, limit=query.limit, token=query.page_token)
+    page = manage.list_sources(session, call.admin, **query.paging)
     return SourceList.of(page.map(_describe))
 
 

@@ -17,7 +17,7 @@ from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
 from restante.permissions.roles import Permission
 
-router = Router(admin, tag="Tenant")
+router = Router(admin, tag="Tenant", access=any_permission(Permission.SETTINGS_WRITE))
 
 
 _Origin = Annotated[
@@ -103,7 +103,6 @@ TENANT_EXAMPLE: dict[str, Any] = {
 
 @router.get(
     "/tenant",
-    access=any_permission(Permission.SETTINGS_WRITE),
     summary="Get tenant settings",
     description="Returns the settings of the tenant that your token belongs to.",
     response_examples={"basic": TENANT_EXAMPLE},
@@ -115,7 +114,6 @@ def get_tenant(session: Session, call: ApiRequest) -> Tenant:
 
 @router.patch(
     "/tenant",
-    access=any_permission(Permission.SETTINGS_WRITE),
     summary="Update tenant settings",
     description="Updates the tenant's settings. Changes take effect within one second.",
     examples={
@@ -131,10 +129,6 @@ def get_tenant(session: Session, call: ApiRequest) -> Tenant:
 )
 def update_tenant(session: Session, call: ApiRequest, body: UpdateTenantRequest) -> Tenant:
     """Update the settings that the body names."""
-    changes = {
-        name: value
-        for name, value in body.model_dump(exclude_unset=True).items()
-        # A null `max_pending` removes the limit. Any other null field counts as omitted.
-        if value is not None or name == "max_pending"
-    }
+    # A null `max_pending` removes the limit.
+    changes = body.dump_changes(ignore_null=body.model_fields_set - {"max_pending"})
     return Tenant.of(change_settings(session, call.admin, changes))

@@ -39,14 +39,19 @@ from restante.models.callbacks import CallbackMode
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Callbacks")
-
-
 ACCESS = own_agent(ScopeAction.CALLBACK)
+router = Router(agents, tag="Callbacks", access=ACCESS)
 MAX_PROJECTS = 50
 Projects = Annotated[list[Slug], Field(min_length=1, max_length=MAX_PROJECTS)]
 MaxInFlight = Annotated[int, Field(ge=1, le=registration.MAX_IN_FLIGHT), JSON_INT]
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
+
+
+_CREATE_EXAMPLE = {
+    "url": "https://hooks.example.com/restante",
+    "secret": "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg=",
+    "mode": "notify",
+}
 
 
 class CheckCallbackUrlRequest(RequestModel):
@@ -94,7 +99,6 @@ class CallbackList(ResponseModel):
 
 @router.post(
     "/callbacks/check",
-    access=ACCESS,
     summary="Check a callback URL",
     description="Checks whether a URL is allowed for a callback. The server does not resolve the "
     "host name or send a request.",
@@ -112,7 +116,6 @@ def check_callback_url(
 
 @router.post(
     "/callbacks",
-    access=ACCESS,
     summary="Create a callback",
     description="Registers a URL to receive the agent's events or notifications. The server "
     "immediately verifies the URL by posting a challenge: "
@@ -123,14 +126,9 @@ def check_callback_url(
     "the server saves the callback and returns 422 `challenge-failed`, and you can retry the "
     "challenge. The server sends at most 10 challenges per hour to one host.",
     examples={
-        "basic": {
-            "url": "https://hooks.example.com/restante",
-            "secret": "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg=",
-            "mode": "notify",
-        },
+        "basic": _CREATE_EXAMPLE,
         "all fields": {
-            "url": "https://hooks.example.com/restante",
-            "secret": "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg=",
+            **_CREATE_EXAMPLE,
             "mode": "deliver",
             "projects": ["main"],
             "max_in_flight": 5,
@@ -161,22 +159,18 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
 
 @router.get(
     "/callbacks",
-    access=ACCESS,
     summary="List callbacks",
     description="Returns the agent's callbacks, except deleted ones.",
     response_examples={"basic": {"callbacks": [CALLBACK_EXAMPLE], "next_page_token": None}},
 )
 def list_callbacks(session: Session, call: ApiRequest, query: ListQuery) -> CallbackList:
     """Return a page of the caller's callbacks."""
-    page = callbacks.list_agent_callbacks(
-        session, call.principal, limit=query.limit, token=query.page_token
-    )
+    page = callbacks.list_agent_callbacks(session, call.principal, **query.paging)
     return CallbackList.of(page)
 
 
 @router.get(
     "/callbacks/<callback_id>",
-    access=ACCESS,
     summary="Get a callback",
     description="Returns a callback's settings and delivery status.",
     response_examples={"basic": CALLBACK_EXAMPLE},
@@ -194,7 +188,7 @@ def list_callback_attempts(
 ) -> CallbackAttemptList:
     """Return a page of a callback's delivery attempts."""
     agent = call.principal
-    page = list_own_attempts(session, agent, callback_id, limit=query.limit, token=query.page_token)
+    page = list_own_attempts(session, agent, callback_id, **query.paging)
     return CallbackAttemptList.of(page)
 
 
@@ -266,7 +260,6 @@ class DeleteCallbackResponse(ResponseModel):
 
 @router.post(
     "/callbacks/<callback_id>/challenge",
-    access=ACCESS,
     summary="Retry a callback's challenge",
     description="Sends a new challenge, which the receiver must sign with the newest secret. If "
     "it passes, a callback in the `challenge_failed` status moves to `pending_approval`. An "
@@ -282,7 +275,6 @@ def challenge_callback(call: ApiRequest, callback_id: str) -> Callback:
 
 @router.patch(
     "/callbacks/<callback_id>",
-    access=ACCESS,
     summary="Update a callback",
     description="Updates a callback. Changing `url`, `mode` or `projects` sends a new challenge "
     "and stops deliveries until an administrator approves the callback again. If the challenge "
@@ -326,7 +318,6 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
 
 @router.post(
     "/callbacks/<callback_id>/secret",
-    access=ACCESS,
     summary="Rotate a callback's secret",
     description="Replaces the secret. For the next 24 hours, deliveries are signed with both the "
     "old and the new secret. Challenges use only the new secret. This endpoint does not accept "
@@ -341,20 +332,15 @@ def rotate_callback_secret(
 ) -> RotateCallbackSecretResponse:
     """Rotate a callback's secret."""
     reject_idempotency_key(call)
+    raw_id, secrets = parse_id(Prefix.CALLBACK, callback_id), app_state().challenger.secrets
     changed_at = registration.change_secret(
-        session,
-        call.principal,
-        parse_id(Prefix.CALLBACK, callback_id),
-        app_state().challenger.secrets,
-        secret=body.secret,
-        audit=call.audit,
+        session, call.principal, raw_id, secrets, secret=body.secret, audit=call.audit
     )
     return RotateCallbackSecretResponse(callback_id=callback_id, changed_at=changed_at)
 
 
 @router.delete(
     "/callbacks/<callback_id>",
-    access=ACCESS,
     summary="Delete a callback",
     description="Permanently deletes a callback and its secrets. Undelivered events stay in the "
     "inbox, where the agent can claim them.",

@@ -37,7 +37,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims", delivery=True)
+router = Router(agents, tag="Claims", delivery=True, access=own_agent(ScopeAction.CLAIM))
 
 
 _MAX_EVENTS = 1_000
@@ -206,7 +206,6 @@ class ReleaseClaimsResponse(ResponseModel):
 
 @router.post(
     "/inbox/claim",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Claim events",
     description="Claims the next available events and leases them to the caller. Other consumers "
     "cannot claim an event until its lease (visibility timeout) expires. Acknowledge, release or "
@@ -343,7 +342,6 @@ def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[s
 
 @router.get(
     "/inbox/claims",
-    access=own_agent(ScopeAction.CLAIM),
     summary="List active claims",
     description="Returns the events that the agent currently holds, with their payloads. Use it "
     "to resume work after a restart.",
@@ -363,7 +361,6 @@ def list_claims(
 
 @router.post(
     "/inbox/release",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Release all claims of a consumer",
     description="Immediately returns all of a consumer's claimed events to the inbox, without "
     "counting a failed attempt. Use it when a process shuts down.",

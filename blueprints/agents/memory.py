@@ -168,6 +168,9 @@ _WRITE_PROBLEMS = (
     errors.LimitReached,
     errors.InboxFull,
 )
+writes = Router(
+    agents, tag="Memory", access=WRITE_ACCESS, problems=_WRITE_PROBLEMS, conditional=True
+)
 
 
 def _apply_change(
@@ -194,17 +197,14 @@ def _entry_response(
     return ApiResponse(content, 200, {"ETag": f'"{entry.version}"', **headers})
 
 
-@router.put(
+@writes.put(
     _KEY_RULE,
-    access=WRITE_ACCESS,
     summary="Set a memory key",
     description="Creates a key or replaces its value. An agent can store up to 10,000 keys per "
     "project.\n\n"
     f"{_WRITE_DESCRIPTION}",
     examples={"object": {"value": ENTRY_EXAMPLE["value"]}, "null": {"value": None}},
     response_examples={"written": ENTRY_EXAMPLE},
-    problems=_WRITE_PROBLEMS,
-    conditional=True,
     body_limit=BodyLimit.PAYLOAD,
 )
 def set_memory_key(
@@ -214,9 +214,8 @@ def set_memory_key(
     return _apply_change(session, call, query, memory.Put(body.value.text))
 
 
-@router.patch(
+@writes.patch(
     _KEY_RULE,
-    access=WRITE_ACCESS,
     summary="Merge into a memory key",
     description="Applies a JSON Merge Patch to a key's value. If the key is missing or its value "
     "is not an object, the patch is applied to an empty object. Numbers that the patch does not "
@@ -224,8 +223,6 @@ def set_memory_key(
     f"{_WRITE_DESCRIPTION}",
     examples={"set and remove fields": {"merge": {"builds": 12, "failing": None}}},
     response_examples={"written": ENTRY_EXAMPLE},
-    problems=_WRITE_PROBLEMS,
-    conditional=True,
     body_limit=BodyLimit.PAYLOAD,
 )
 def merge_memory_key(
@@ -235,16 +232,13 @@ def merge_memory_key(
     return _apply_change(session, call, query, memory.Merge(body.merge.text))
 
 
-@router.delete(
+@writes.delete(
     _KEY_RULE,
-    access=WRITE_ACCESS,
     summary="Delete a memory key",
     description="Deletes a key. The deletion appears in the list of memory changes for the event "
     "retention period.\n\n"
     f"{_WRITE_DESCRIPTION}",
     response_examples={"deleted": TOMBSTONE_EXAMPLE},
-    problems=_WRITE_PROBLEMS,
-    conditional=True,
 )
 def delete_memory_key(
     session: Session, call: ApiRequest, query: NotifyQuery
@@ -293,12 +287,9 @@ def list_memory_changes(
     session: Session, call: ApiRequest, query: ChangesQuery
 ) -> ApiResponse[MemoryChangeList]:
     """Return a page of the keys that changed after a revision."""
+    projects = resolve_projects(call.principal, ScopeAction.READ, query.projects)
     changes = read_changes(
-        session,
-        call.principal,
-        resolve_projects(call.principal, ScopeAction.READ, query.projects),
-        after_revision=query.after_revision,
-        limit=query.limit,
+        session, call.principal, projects, after_revision=query.after_revision, limit=query.limit
     )
     return ApiResponse(
         {

@@ -201,17 +201,14 @@ class InboxStats(ResponseModel):
 )
 def read_inbox(session: Session, call: ApiRequest, query: InboxQuery) -> ApiResponse[InboxPage]:
     """Return a page of events after a cursor, or 304 if the page matches `If-None-Match`."""
-    page = read_page(
-        session,
-        call.principal,
-        ReadRequest(
-            projects=resolve_projects(call.principal, ScopeAction.READ, query.projects),
-            limit=query.limit,
-            after_cursor=query.after_cursor,
-            open_only=query.status == "open",
-            epoch=query.epoch,
-        ),
+    wanted = ReadRequest(
+        projects=resolve_projects(call.principal, ScopeAction.READ, query.projects),
+        limit=query.limit,
+        after_cursor=query.after_cursor,
+        open_only=query.status == "open",
+        epoch=query.epoch,
     )
+    page = read_page(session, call.principal, wanted)
     etag = _compute_etag(page.events, has_more=page.has_more, claimable=page.claimable)
     headers = {"ETag": f"W/{etag}", **REVALIDATE_HEADERS}
     # If there is more to scan, the reader must continue at once, so a long poll must not wait.

@@ -33,8 +33,7 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common import fields as api_fields
-from blueprints.api_common import schemas
+from blueprints.api_common import fields, schemas
 from blueprints.api_common.auth import own_agent
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import ApiRequest, ApiResponse, Settled
@@ -70,7 +69,7 @@ from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace
 
-router = Router(agents, tag="Claims", delivery=True)
+router = Router(agents, tag="Claims", delivery=True, access=own_agent(ScopeAction.CLAIM))
 
 
 MAX_SETTLEMENTS = 1000
@@ -104,11 +103,11 @@ def _check_trace_size(trace: str) -> str:
 
 Trace = Annotated[str, Field(max_length=MAX_TRACE_BYTES), AfterValidator(_check_trace_size)]
 Result = Annotated[
-    api_fields.RawValue,
+    fields.RawValue,
     WithJsonSchema({"description": "Any JSON value, which is stored byte for byte."}),
 ]
 Progress = Annotated[
-    api_fields.RawObject,
+    fields.RawObject,
     _max_bytes(PROGRESS_BYTES),
     WithJsonSchema(
         {"type": "object", "description": f"A JSON object of up to {PROGRESS_BYTES} bytes."}
@@ -116,7 +115,7 @@ Progress = Annotated[
 ]
 
 
-class AttemptError(api_fields.RequestModel):
+class AttemptError(fields.RequestModel):
     """The error that caused an attempt to fail."""
 
     code: Annotated[str, Field(min_length=1, max_length=128)] = Field(
@@ -149,7 +148,7 @@ class AttemptError(api_fields.RequestModel):
         return Failure(self.code, self.message, outcome, self.trace, self.reference)
 
 
-class ReportedOutage(api_fields.RequestModel):
+class ReportedOutage(fields.RequestModel):
     """A problem that keeps the agent from handling any event, such as a provider that is down."""
 
     reason: Annotated[str, Field(min_length=1, max_length=500)] = Field(
@@ -158,11 +157,11 @@ class ReportedOutage(api_fields.RequestModel):
     )
 
 
-Count = Annotated[int, Field(ge=0, le=10**12), api_fields.JSON_INT]
+Count = Annotated[int, Field(ge=0, le=10**12), fields.JSON_INT]
 RunText = Annotated[str, Field(min_length=1, max_length=200)]
 
 
-class ReportedRun(api_fields.RequestModel):
+class ReportedRun(fields.RequestModel):
     """What happened while the agent handled an event. Numbers are this attempt's totals so far."""
 
     step: RunText | None = Field(default=None, description="What the agent is doing now.")
@@ -178,10 +177,10 @@ class ReportedRun(api_fields.RequestModel):
     )
 
 
-class LeaseRequest(api_fields.RequestModel):
+class LeaseRequest(fields.RequestModel):
     """The fields that every settlement has."""
 
-    claim_generation: api_fields.Generation
+    claim_generation: fields.Generation
     run: ReportedRun | None = Field(
         default=None,
         description="A report for the console, which adds up all attempts. The sender never "
@@ -211,10 +210,10 @@ class AckRequest(LeaseRequest):
 class Question(AddressedPublication):
     """An event that the released event waits for. By default, it expires after seven days."""
 
-    recipients: Annotated[list[api_fields.AgentAddress], Field(min_length=1, max_length=1)] = Field(
+    recipients: Annotated[list[fields.AgentAddress], Field(min_length=1, max_length=1)] = Field(
         description="The name or ID of one question inbox or agent."
     )
-    project: api_fields.Slug = Field(
+    project: fields.Slug = Field(
         default_factory=str, description="The project's slug. Defaults to the released event's."
     )
 
@@ -230,16 +229,14 @@ class Question(AddressedPublication):
             raise ValidationFailed.at("/ask/causation_id", problem)
         trace = find_event_traceparent(call.http_request)
         with point_to_ask():
-            (ask,) = build_publications(
-                self, app_state().settings, agent_ids, path_agent_id=None, traceparent=trace
-            )
+            (ask,) = build_publications(self, app_state().settings, agent_ids, traceparent=trace)
         return Release(release.event_id, release.claim_generation, run=release.run, ask=ask)
 
 
 class ReleaseRequest(LeaseRequest):
     """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
-    delay_seconds: api_fields.Seconds | None = Field(
+    delay_seconds: fields.Seconds | None = Field(
         default=None,
         description="How long to wait before the event can be claimed again, in seconds. "
         "Defaults to the retry backoff if you send `error`, and to 0 otherwise.",
@@ -304,7 +301,7 @@ class RejectRequest(LeaseRequest):
 class RenewRequest(LeaseRequest):
     """A request to extend a lease, with optional progress."""
 
-    lease_seconds: api_fields.LeaseSeconds | None = Field(
+    lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,
         description="The new length of the lease, in seconds from now. The default is 60, unless "
         "the server is configured otherwise.",
@@ -324,31 +321,31 @@ class RenewRequest(LeaseRequest):
 class AckItem(AckRequest):
     """An ack in a batch, with the ID of its event."""
 
-    event_id: api_fields.IdText = Field(description="The ID of the event to acknowledge.")
+    event_id: fields.IdText = Field(description="The ID of the event to acknowledge.")
 
 
 class ReleaseItem(ReleaseRequest):
     """A release in a batch, with the ID of its event."""
 
-    event_id: api_fields.IdText = Field(description="The ID of the event to release.")
+    event_id: fields.IdText = Field(description="The ID of the event to release.")
 
 
 class RejectItem(RejectRequest):
     """A rejection in a batch, with the ID of its event."""
 
-    event_id: api_fields.IdText = Field(description="The ID of the event to reject.")
+    event_id: fields.IdText = Field(description="The ID of the event to reject.")
 
 
 class RenewItem(RenewRequest):
     """A renewal in a batch, with the ID of its event."""
 
-    event_id: api_fields.IdText = Field(description="The ID of the event whose lease to renew.")
+    event_id: fields.IdText = Field(description="The ID of the event whose lease to renew.")
 
 
 BatchItem = AckItem | ReleaseItem | RejectItem | RenewItem
 
 
-def validate_settlements(body: api_fields.RequestModel, *fields: str) -> None:
+def validate_settlements(body: fields.RequestModel, *parts: str) -> None:
     """Validate the settlements in a batch.
 
     Args:
@@ -359,7 +356,7 @@ def validate_settlements(body: api_fields.RequestModel, *fields: str) -> None:
         ValidationFailed: An event appears twice, or there are more than `MAX_SETTLEMENTS` events.
     """
     event_ids: set[str] = set()
-    for field in fields:
+    for field in parts:
         for index, settlement in enumerate(getattr(body, field) or ()):
             if settlement.event_id in event_ids:
                 raise ValidationFailed.at(
@@ -413,7 +410,7 @@ class RenewResponse(ResponseModel):
     deadline_passed: bool = Field(description="Whether the event's `expires_at` has passed.")
 
 
-class SettleRequest(api_fields.RequestModel):
+class SettleRequest(fields.RequestModel):
     """A batch of acks, releases, rejections and renewals. Each event may appear only once."""
 
     ack: list[AckItem] | None = Field(default=None, description="The events to acknowledge.")
@@ -557,7 +554,6 @@ def _settle_part(
 
 @router.post(
     "/inbox/<event_id>/ack",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Acknowledge an event",
     description="Marks a claimed event as completed, stores the optional result and deletes the "
     "payload. You can safely retry this request.",
@@ -577,7 +573,6 @@ def ack_event(call: ApiRequest, event_id: str, body: AckRequest) -> ApiResponse[
 
 @router.post(
     "/inbox/<event_id>/release",
-    access=own_agent(ScopeAction.CLAIM),
     body_limit=BodyLimit.PAYLOAD,  # JSON escapes can make a trace six times as long.
     summary="Release an event",
     description="Returns a claimed event to the inbox (nack). If you send an `error`, the "
@@ -617,7 +612,6 @@ def release_event(
 
 @router.post(
     "/inbox/<event_id>/reject",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Reject an event",
     description="Moves a claimed event to quarantine (dead-letter queue) without further "
     "attempts. Use it when a retry cannot succeed.",
@@ -637,7 +631,6 @@ def reject_event(
 
 @router.post(
     "/inbox/<event_id>/renew",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Renew a lease",
     description="Extends the lease on a claimed event, up to 24 hours in total. The response "
     "tells you whether cancellation was requested. You can also report `progress`, which appears "
@@ -667,7 +660,6 @@ def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiRespo
 
 @router.post(
     "/inbox/settle",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Settle events in a batch",
     description=f"Acknowledges, releases, rejects or renews up to {MAX_SETTLEMENTS:,} events in "
     "one request. Each item succeeds or fails independently. A duplicate event ID fails the "

@@ -22,10 +22,8 @@ from restante.ids import Prefix, parse_id
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Signing keys")
-
-
 ANY_SCOPE = Access(scopes=tuple(ScopeAction), own_agent_only=True)
+router = Router(agents, tag="Signing keys", access=ANY_SCOPE)
 _Algorithm = Literal["hmac-sha256", "ed25519", "ecdsa-p256-sha256", "rsa-pss-sha512"]
 
 
@@ -87,11 +85,15 @@ _GENERATED_EXAMPLE = {
     "expires_at": schemas.LATER,
 }
 _REGISTERED_EXAMPLE = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expires_at": None}
+_LISTED_EXAMPLE = {
+    **_REGISTERED_EXAMPLE,
+    "created_at": schemas.CREATED_AT,
+    "public_jwk": schemas.JWK,
+}
 
 
 @router.post(
     "/signing-keys",
-    access=ANY_SCOPE,
     summary="Create a signing key",
     description="Registers a public key, or generates a shared secret for `hmac-sha256`. A "
     "public key is valid until you revoke it. A shared secret expires after 24 hours, so create "
@@ -127,22 +129,9 @@ def create_signing_key(
 
 @router.get(
     "/signing-keys",
-    access=ANY_SCOPE,
     summary="List signing keys",
     description="Returns the agent's active signing keys, without their secrets.",
-    response_examples={
-        "basic": {
-            "keys": [
-                {
-                    "key_id": schemas.KEY_ID,
-                    "algorithm": "ed25519",
-                    "created_at": schemas.CREATED_AT,
-                    "expires_at": None,
-                    "public_jwk": schemas.JWK,
-                }
-            ]
-        }
-    },
+    response_examples={"basic": {"keys": [_LISTED_EXAMPLE]}},
 )
 def list_signing_keys(session: Session, call: ApiRequest) -> SigningKeyList:
     """Return the caller's active signing keys."""
@@ -152,7 +141,6 @@ def list_signing_keys(session: Session, call: ApiRequest) -> SigningKeyList:
 
 @router.delete(
     "/signing-keys/<key_id>",
-    access=ANY_SCOPE,
     summary="Revoke a signing key",
     description="Revokes a signing key. All servers reject its signatures immediately. You "
     "can safely retry this request.",

@@ -9,14 +9,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Annotated, Any, ClassVar
 
-from pydantic import (
-    Field,
-    GetCoreSchemaHandler,
-    GetJsonSchemaHandler,
-    WrapValidator,
-    model_validator,
-)
-from pydantic_core import core_schema
+from pydantic import BeforeValidator, Field, WrapValidator, model_validator
 from sqlalchemy.orm import Session
 
 from blueprints.agents import settle
@@ -51,23 +44,13 @@ MAX_MEMORY_WRITES = 1000
 _SETTLING_PARTS = ("ack", "release", "reject")
 
 
-class _OneOrMany:
-    """A pydantic annotation that accepts a single object in place of a list of one."""
+def _wrap_in_list(value: Any) -> Any:
+    return [value] if type(value) is dict else value
 
-    def __get_pydantic_core_schema__(
-        self, source: Any, handler: GetCoreSchemaHandler
-    ) -> core_schema.CoreSchema:
-        return core_schema.no_info_before_validator_function(self._wrap_in_list, handler(source))
 
-    def __get_pydantic_json_schema__(
-        self, schema: core_schema.CoreSchema, handler: GetJsonSchemaHandler
-    ) -> dict[str, Any]:
-        list_schema = handler(schema)
-        return {"anyOf": [list_schema, list_schema["items"]]}
-
-    @staticmethod
-    def _wrap_in_list(value: Any) -> Any:
-        return [value] if type(value) is dict else value
+def _or_single(item: Any) -> BeforeValidator:
+    """Return a validator that accepts a single object in place of a list of one."""
+    return BeforeValidator(_wrap_in_list, json_schema_input_type=list[item] | item)
 
 
 class MemoryWrite(RequestModel):
@@ -110,13 +93,13 @@ class TurnRequest(RequestModel):
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
-    ack: Annotated[list[settle.AckItem], _OneOrMany()] | None = Field(
+    ack: Annotated[list[settle.AckItem], _or_single(settle.AckItem)] | None = Field(
         default=None, description="The events to acknowledge."
     )
-    release: Annotated[list[settle.ReleaseItem], _OneOrMany()] | None = Field(
+    release: Annotated[list[settle.ReleaseItem], _or_single(settle.ReleaseItem)] | None = Field(
         default=None, description="The events to release."
     )
-    reject: Annotated[list[settle.RejectItem], _OneOrMany()] | None = Field(
+    reject: Annotated[list[settle.RejectItem], _or_single(settle.RejectItem)] | None = Field(
         default=None, description="The events to move to quarantine."
     )
     memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = Field(
@@ -185,7 +168,6 @@ def _build_publications(
             producer_schemas.AddressedPublicationBatch.model_construct(events=messages),
             app_state().settings,
             agent_ids,
-            path_agent_id=None,
             traceparent=find_event_traceparent(call.http_request),
             types_checked=types_checked,
         )

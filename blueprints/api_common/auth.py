@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from flask import Request
+from werkzeug.datastructures import EnvironHeaders
 
 from blueprints.api_common.admission import admit_caller
 from blueprints.api_common.call import build_audit_context, read_form, request_id
@@ -344,15 +345,9 @@ def _group_headers(environ: Environ) -> dict[str, Sequence[str]]:
     fields: defaultdict[str, list[str]] = defaultdict(list)
     lines = find_header_lines(environ)
     if lines is None:
-        for name, value in environ.items():
-            if name.startswith("HTTP_"):
-                fields[name[5:].replace("_", "-").lower()].append(value)
-        for name in ("CONTENT_TYPE", "CONTENT_LENGTH"):
-            if environ.get(name):
-                fields[name.replace("_", "-").lower()].append(environ[name])
-    else:
-        for name, value in lines:
-            fields[name.lower()].append(value)
+        lines = list(EnvironHeaders(dict(environ)))
+    for name, value in lines:
+        fields[name.lower()].append(value)
     return dict(fields)
 
 

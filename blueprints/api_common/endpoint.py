@@ -75,12 +75,12 @@ class Router:
     arguments are their defaults.
     """
 
-    def __init__(self, blueprint: Blueprint, *, tag: str, delivery: bool = False) -> None:
-        self.get = partial(Endpoint, blueprint, "GET", tag=tag, delivery=delivery)
-        self.post = partial(Endpoint, blueprint, "POST", tag=tag, delivery=delivery)
-        self.put = partial(Endpoint, blueprint, "PUT", tag=tag, delivery=delivery)
-        self.patch = partial(Endpoint, blueprint, "PATCH", tag=tag, delivery=delivery)
-        self.delete = partial(Endpoint, blueprint, "DELETE", tag=tag, delivery=delivery)
+    def __init__(self, blueprint: Blueprint, **defaults: Any) -> None:
+        self.get = partial(Endpoint, blueprint, "GET", **defaults)
+        self.post = partial(Endpoint, blueprint, "POST", **defaults)
+        self.put = partial(Endpoint, blueprint, "PUT", **defaults)
+        self.patch = partial(Endpoint, blueprint, "PATCH", **defaults)
+        self.delete = partial(Endpoint, blueprint, "DELETE", **defaults)
 
 
 @dataclass(slots=True)

@@ -8,8 +8,9 @@ schema.
 from __future__ import annotations
 
 import re
+from collections.abc import Container
 from datetime import datetime, timedelta
-from typing import Annotated, Any
+from typing import Annotated, Any, TypedDict
 
 from pydantic import (
     BaseModel,
@@ -34,6 +35,11 @@ class RequestModel(BaseModel):
     """The base of request bodies. Unknown fields are rejected, and types are not coerced."""
 
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True, hide_input_in_errors=True)
+
+    def dump_changes(self, *, ignore_null: Container[str]) -> dict[str, Any]:
+        """Return the fields that were sent. A null in one of `ignore_null` counts as omitted."""
+        sent = self.model_dump(exclude_unset=True).items()
+        return {name: value for name, value in sent if value is not None or name not in ignore_null}
 
 
 class QueryModel(BaseModel):
@@ -210,11 +216,23 @@ PageToken = Annotated[
 ]
 
 
+class Paging(TypedDict):
+    """The keyword arguments with which the engine's list functions select a page."""
+
+    limit: int
+    token: str | None
+
+
 class ListQuery(QueryModel):
     """The size and position of a page of a list."""
 
     limit: ListLimit = 10
     page_token: PageToken | None = None
+
+    @property
+    def paging(self) -> Paging:
+        """The arguments that select this page."""
+        return Paging(limit=self.limit, token=self.page_token)
 
 
 class OutcomeQuery(QueryModel):

@@ -21,7 +21,7 @@ from flask import Flask, Request, Response, request
 from werkzeug.exceptions import HTTPException, MethodNotAllowed, RequestEntityTooLarge
 
 from blueprints.api_common.auth import audit_denial, build_bearer_challenge, has_query
-from blueprints.api_common.call import request_id
+from blueprints.api_common.call import NO_STORE, request_id
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS, ProblemText
 from restante import errors
 from restante.auth.signatures import errors as signature_errors
@@ -58,40 +58,27 @@ _DIGEST_REMEDY = (
 )
 
 SIGNATURE_SLUGS: dict[type[RestanteError], str] = {
-    error: f"signature-{slug}"
-    for error, slug in {
-        signature_errors.SignatureMissing: "missing",
-        signature_errors.SignatureMalformed: "malformed",
-        signature_errors.SignatureComponentMissing: "component-missing",
-        signature_errors.SignatureComponentInvalid: "component-invalid",
-        signature_errors.SignatureParamMissing: "param-missing",
-        signature_errors.SignatureExpired: "expired",
-        signature_errors.SignatureNotYetValid: "not-yet-valid",
-        signature_errors.SignatureWindowInvalid: "window-invalid",
-        signature_errors.SignatureWindowTooLong: "window-too-long",
-        signature_errors.SignatureUnknownKey: "unknown-key",
-        signature_errors.SignatureAlgMismatch: "alg-mismatch",
-        signature_errors.SignatureNonceInvalid: "nonce-invalid",
-        signature_errors.SignatureNonceReplayed: "nonce-replayed",
-        signature_errors.SignatureAmbiguous: "ambiguous",
-        signature_errors.SignatureInvalid: "invalid",
-    }.items()
+    signature_errors.SignatureMissing: "signature-missing",
+    signature_errors.SignatureMalformed: "signature-malformed",
+    signature_errors.SignatureComponentMissing: "signature-component-missing",
+    signature_errors.SignatureComponentInvalid: "signature-component-invalid",
+    signature_errors.SignatureParamMissing: "signature-param-missing",
+    signature_errors.SignatureExpired: "signature-expired",
+    signature_errors.SignatureNotYetValid: "signature-not-yet-valid",
+    signature_errors.SignatureWindowInvalid: "signature-window-invalid",
+    signature_errors.SignatureWindowTooLong: "signature-window-too-long",
+    signature_errors.SignatureUnknownKey: "signature-unknown-key",
+    signature_errors.SignatureAlgMismatch: "signature-alg-mismatch",
+    signature_errors.SignatureNonceInvalid: "signature-nonce-invalid",
+    signature_errors.SignatureNonceReplayed: "signature-nonce-replayed",
+    signature_errors.SignatureAmbiguous: "signature-ambiguous",
+    signature_errors.SignatureInvalid: "signature-invalid",
 }
 DIGEST_SLUGS: dict[type[RestanteError], str] = {
     signature_errors.DigestMismatch: "digest-mismatch",
     signature_errors.DigestMalformed: "digest-malformed",
     signature_errors.DigestInvalid: "digest-invalid",
     signature_errors.DigestUnsupported: "digest-unsupported",
-}
-SIGNATURE_TEXTS: dict[str, ProblemText] = {
-    **{
-        slug: ProblemText((error.__doc__ or "").strip(), _REMEDIES.get(error, _SIGN_AGAIN_REMEDY))
-        for error, slug in SIGNATURE_SLUGS.items()
-    },
-    **{
-        slug: ProblemText((error.__doc__ or "").strip(), _DIGEST_REMEDY)
-        for error, slug in DIGEST_SLUGS.items()
-    },
 }
 
 
@@ -197,13 +184,19 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     InternalError: ProblemType("internal-error", 500, "Internal server error"),
     errors.Overloaded: ProblemType("overloaded", 503, "Server overloaded"),
     errors.OutcomeUnknown: ProblemType("outcome-unknown", 503, "Outcome unknown"),
-    **{
-        e: ProblemType(slug, 401, "Invalid request signature")
-        for e, slug in SIGNATURE_SLUGS.items()
-    },
-    **{e: ProblemType(slug, 400, "Invalid Content-Digest") for e, slug in DIGEST_SLUGS.items()},
 }
-PROBLEM_TEXTS.update(SIGNATURE_TEXTS)
+
+
+def _add_problem(error: type[RestanteError], kind: ProblemType, remedy: str) -> None:
+    PROBLEM_TYPES[error] = kind
+    PROBLEM_TEXTS[kind.slug] = ProblemText((error.__doc__ or "").strip(), remedy)
+
+
+for _error, _slug in SIGNATURE_SLUGS.items():
+    _remedy = _REMEDIES.get(_error, _SIGN_AGAIN_REMEDY)
+    _add_problem(_error, ProblemType(_slug, 401, "Invalid request signature"), _remedy)
+for _error, _slug in DIGEST_SLUGS.items():
+    _add_problem(_error, ProblemType(_slug, 400, "Invalid Content-Digest"), _DIGEST_REMEDY)
 
 
 def get_problem_type(error: type[errors.RestanteError]) -> ProblemType:
@@ -248,28 +241,19 @@ def problem_response(
     fields = serialize_problem(error)
     fields["instance"] = quote(http_request.path, safe="/:@!$&'()*+,;=~")
     fields["request_id"] = request_id(http_request)
-    response = Response(orjson.dumps(fields), problem_type.status, mimetype=MEDIA_TYPE)
-    response.headers.update(
-        {
-            "Cache-Control": "no-store",
-            **_build_headers(error, problem_type, http_request),
-            **(headers or {}),
-        }
-    )
-    return response
+    headers = {**NO_STORE, **_build_headers(error, problem_type, http_request), **(headers or {})}
+    return Response(orjson.dumps(fields), problem_type.status, headers, MEDIA_TYPE)
 
 
 def _build_headers(
     error: errors.RestanteError, problem_type: ProblemType, http_request: Request
 ) -> dict[str, str]:
-    if isinstance(error, SignatureError):
-        required = accept_signature(has_query=has_query(http_request.environ))
-        return {
-            "WWW-Authenticate": build_bearer_challenge(error, http_request),
-            "Accept-Signature": required,
-        }
     if problem_type.status in (401, 403):
-        return {"WWW-Authenticate": build_bearer_challenge(error, http_request)}
+        headers = {"WWW-Authenticate": build_bearer_challenge(error, http_request)}
+        if isinstance(error, SignatureError):
+            required = accept_signature(has_query=has_query(http_request.environ))
+            headers["Accept-Signature"] = required
+        return headers
     if isinstance(error, errors.RateLimited):
         return {"Retry-After": str(error.retry_after_seconds + random.randint(0, 2))}  # noqa: S311 - Jitter.
     if problem_type.status in (429, 503) or isinstance(error, errors.IdempotencyInFlight):
@@ -303,12 +287,8 @@ def handle_http_exception(error: HTTPException) -> Response:
     if error.code == 404:
         return problem_response(errors.NotFound(), request)
     if error.code == 400:
-        return problem_response(
-            MalformedJson(
-                "The server could not read the request. Check that the body is complete."
-            ),
-            request,
-        )
+        detail = "The server could not read the request. Check that the body is complete."
+        return problem_response(MalformedJson(detail), request)
     return _handle_unexpected_error(error)
 
 

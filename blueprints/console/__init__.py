@@ -1,61 +1,24 @@
 """The web console for members.
 
 Pages use a session cookie instead of an access token, and every form works without JavaScript.
+The `blueprint` of every module in this package is registered below.
 Endpoints are named `console.<blueprint>.<view>`, for example `console.inboxes.show`.
 """
 
 from __future__ import annotations
 
-from flask import Blueprint, Flask
+from importlib import import_module
 
-from blueprints.console import overview, search
-from blueprints.console.access import members, scopes, services
-from blueprints.console.callbacks import (
-    callback_attempts,
-    callback_health,
-    callback_urls,
-    callbacks,
-)
+from flask import Blueprint, Flask
+from werkzeug.utils import find_modules
+
+from blueprints.console.callbacks import callback_health, callback_urls
 from blueprints.console.callbacks.callback_status import callback_status_label
 from blueprints.console.common import errors, filter_bar, filters, layout, responses
 from blueprints.console.common.flashes import FlashSessionInterface
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
-from blueprints.console.coordination import assignments, rooms
-from blueprints.console.inboxes import (
-    a2a,
-    agent,
-    agent_list_actions,
-    agent_settings,
-    bulk_cancel,
-    conversations,
-    credentials,
-    erasure,
-    event_list,
-    events,
-    leases,
-    metrics,
-    retries,
-)
-from blueprints.console.inboxes import listing as inboxes
-from blueprints.console.login import (
-    account,
-    consent,
-    device,
-    notifications,
-    oidc,
-    passkeys,
-    sign_in,
-    sudo,
-)
-from blueprints.console.onboarding import checklist, connect, new_agent, send_event
-from blueprints.console.quarantine import amend, jobs, redrive
-from blueprints.console.quarantine import listing as quarantine
-from blueprints.console.questions import answering
-from blueprints.console.questions import inboxes as question_inboxes
-from blueprints.console.schedules import schedules
-from blueprints.console.sources import source_secrets, sources
-from blueprints.console.tenant import audit, platform, projects, settings
+from blueprints.console.tenant import audit
 from restante.inbox.error_text import summarize_error
 from restante.sources.providers import PROVIDERS
 from restante_server.extensions import app_state
@@ -67,20 +30,9 @@ blueprint.context_processor(layout.build_template_context)
 blueprint.after_request(responses.add_security_headers)
 blueprint.after_request(responses.redirect_whole_page)
 blueprint.register_error_handler(Exception, errors.render_error)
-for _module in (
-    *(overview, search, event_list, layout),
-    *(sign_in, oidc, sudo, account, passkeys, notifications, device, consent),
-    *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
-    *(new_agent, connect, send_event, checklist, metrics),
-    *(agent_list_actions, bulk_cancel, leases, retries, erasure),
-    conversations,
-    *(sources, source_secrets, schedules),
-    *(answering, question_inboxes),
-    *(quarantine, redrive, amend, jobs),
-    *(scopes, members, services, callbacks, callback_attempts),
-    *(settings, projects, audit, platform),
-):
-    blueprint.register_blueprint(_module.blueprint)
+for _name in find_modules(__name__, recursive=True):
+    if _pages := getattr(import_module(_name), "blueprint", None):
+        blueprint.register_blueprint(_pages)
 
 
 def install(app: Flask) -> None:

@@ -13,15 +13,11 @@ from flask import Flask
 from blueprints.oauth import device, discovery, registration, revocation, token
 from blueprints.oauth.server import server
 
-BLUEPRINTS = tuple(
-    module.blueprint for module in (token, device, revocation, registration, discovery)
-)
-
 
 def install(app: Flask) -> None:
     """Register the OAuth endpoints."""
     # At DEBUG level, authlib logs complete tokens.
     logging.getLogger("authlib").setLevel(logging.INFO)
     server.init_app(app)
-    for blueprint in BLUEPRINTS:
-        app.register_blueprint(blueprint)
+    for module in (token, device, revocation, registration, discovery):
+        app.register_blueprint(module.blueprint)

@@ -11,12 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from authlib.oauth2 import OAuth2Error
-from authlib.oauth2.rfc6749 import (
-    InvalidGrantError,
-    InvalidRequestError,
-    InvalidScopeError,
-    JsonResponse,
-)
+from authlib.oauth2.rfc6749 import InvalidGrantError, InvalidRequestError, JsonResponse
 from authlib.oauth2.rfc6749.grants import AuthorizationCodeGrant
 from authlib.oauth2.rfc7636 import CodeChallenge
 from authlib.oauth2.rfc9207 import IssuerParameter
@@ -68,10 +63,8 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
             )
             names = drop_foreign_scopes(split_scopes(payload.scope))
             self.request.scope = validate_login_scopes(" ".join(names)) or ""
-        except InvalidTarget as error:
-            raise server.InvalidTargetError(error.detail) from None
-        except InvalidScope as error:
-            raise InvalidScopeError(error.detail) from None
+        except (InvalidScope, InvalidTarget) as error:
+            raise server.to_oauth_error(error) from None
 
     def generate_authorization_code(self) -> str:
         return authorization_codes.generate_code()
@@ -88,7 +81,7 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
             code,
             client=client.name,
             redirect_uri=self.request.payload.redirect_uri,
-            audit=build_attempt(request).audit,
+            audit=build_attempt().audit,
         )
         if stored is None:
             raise InvalidGrantError(_INVALID_CODE_MESSAGE)
@@ -102,7 +95,7 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
             server.current_session(),
             stored,
             user_agent=request.headers.get("User-Agent"),
-            audit=build_attempt(request).audit,
+            audit=build_attempt().audit,
         )
         if login is None:
             raise InvalidGrantError(_INVALID_CODE_MESSAGE)
@@ -127,7 +120,7 @@ class _RequiredPkce(CodeChallenge):
             super().validate_code_verifier(grant, result)
         except OAuth2Error:
             agent = grant.request.authorization_code.stored.principal_id
-            audit = build_attempt(request).audit
+            audit = build_attempt().audit
             authorization_codes.record_code_denial(
                 server.current_session(), agent, "wrong code verifier", audit=audit
             )

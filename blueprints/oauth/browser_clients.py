@@ -84,7 +84,7 @@ def authenticate(
     authentication = ClientAuthentication({client.client_id: BrowserClient(client)}.get)
     authentication.register(ClientAuthMethod.ASSERTION, _Assertion(session, audiences))
     try:
-        return authentication(oauth_request, [read_credentials(request).method])
+        return authentication(oauth_request, [read_credentials().method])
     # A stranger can choose both the keys and the assertion, so either can be malformed.
     except (InvalidClientError, JoseError, *assertions.INVALID_INPUT_ERRORS):
         return None

@@ -8,21 +8,19 @@ of RFC 6749, section 5.2, instead of problem details. See also `browser_clients`
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from urllib.parse import unquote_plus
 
-import orjson
 from authlib.oauth2.rfc6749 import ClientMixin
-from flask import Blueprint, Request, Response, request
+from flask import Blueprint, Response, request
 from sqlalchemy.orm import Session
 from werkzeug.exceptions import HTTPException, InternalServerError
 
 from blueprints.api_common.admission import remember_client
 from blueprints.api_common.auth import REALM
-from blueprints.api_common.call import read_form, request_id
+from blueprints.api_common.call import NO_STORE, ApiResponse, read_form, request_id
 from restante.accounts.enrollment import AuthenticatedClient, authenticate_client
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.denials import OAuthAttempt
@@ -61,22 +59,16 @@ def read_basic(authorization: str) -> BasicCredentials | None:
         credentials = BasicCredentials(
             unquote_plus(client_id, errors="strict"), unquote_plus(secret, errors="strict")
         )
-    except (binascii.Error, ValueError):
+    except ValueError:
         return None
     return credentials if colon and credentials.client_id and credentials.client_secret else None
 
 
 def oauth_error(error: str, description: str, status: int = 400, **headers: str) -> Response:
     """Build an uncacheable OAuth error response. Underscores in header names become hyphens."""
-    response = Response(
-        orjson.dumps({"error": error, "error_description": description}),
-        status,
-        mimetype="application/json",
-    )
-    response.headers["Cache-Control"] = "no-store"
-    for name, value in headers.items():
-        response.headers[name.replace("_", "-")] = value
-    return response
+    headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    content = {"error": error, "error_description": description}
+    return ApiResponse(content, status, NO_STORE | headers).to_flask()
 
 
 def render_rate_limit(error: RateLimited) -> Response:
@@ -85,8 +77,9 @@ def render_rate_limit(error: RateLimited) -> Response:
     return oauth_error("temporarily_unavailable", error.detail, 429, Retry_After=wait)
 
 
-def install_error_handlers(blueprint: Blueprint) -> None:
-    """Render every error of the blueprint's routes in the OAuth format."""
+def create_blueprint(name: str) -> Blueprint:
+    """Create a blueprint that renders every error of its routes in the OAuth format."""
+    blueprint = Blueprint(name, __name__)
 
     @blueprint.errorhandler(RestanteError)
     def _handle_restante_error(error: RestanteError) -> Response:
@@ -102,6 +95,8 @@ def install_error_handlers(blueprint: Blueprint) -> None:
                 "server_error", "The server failed with an unexpected error. Retry later.", 500
             )
         return oauth_error("invalid_request", error.name, error.code or 400)
+
+    return blueprint
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,33 +133,25 @@ def reject_method() -> Response:
     return oauth_error("invalid_request", text, 405, Allow="POST")
 
 
-def reject_invalid_form(*required: str) -> Response | None:
-    """Return an error response unless the request POSTs a valid form with these parameters."""
-    if request.method != "POST":
-        return reject_method()
-    description = find_form_error(request, *required)
-    return oauth_error("invalid_request", description) if description else None
-
-
-def find_form_error(http_request: Request, *required: str) -> str | None:
+def find_form_error(*required: str) -> str | None:
     """Return a description of what is wrong with the form, or None. Credentials are not verified."""
-    if http_request.query_string:
+    if request.query_string:
         return "This endpoint does not accept a query string. Send the parameters in the body."
-    if http_request.mimetype != _FORM:
+    if request.mimetype != _FORM:
         return f"The Content-Type header must be {_FORM}."
-    if http_request.headers.get("Content-Encoding", "identity") != "identity":
+    if request.headers.get("Content-Encoding", "identity") != "identity":
         return "This endpoint does not support Content-Encoding. Send the body uncompressed."
-    if any(len(values) > 1 for _, values in read_form(http_request, MAX_FORM_BYTES).lists()):
+    if any(len(values) > 1 for _, values in read_form(request, MAX_FORM_BYTES).lists()):
         return "The request repeats a parameter. Send each parameter once."
     for name in required:
-        if not http_request.form.get(name):
+        if not request.form.get(name):
             return f"The required parameter {name} is missing."
-    return _find_credentials_error(http_request)
+    return _find_credentials_error()
 
 
-def _find_credentials_error(http_request: Request) -> str | None:
-    authorization = http_request.headers.get("Authorization", "")
-    form_credentials = _CREDENTIAL_PARAMETERS & http_request.form.keys()
+def _find_credentials_error() -> str | None:
+    authorization = request.headers.get("Authorization", "")
+    form_credentials = _CREDENTIAL_PARAMETERS & request.form.keys()
     if "," in authorization:
         return "The request has more than one Authorization header. Send only one."
     has_both = {"client_secret", "client_assertion"} <= form_credentials
@@ -173,46 +160,37 @@ def _find_credentials_error(http_request: Request) -> str | None:
             "The request uses more than one client authentication method. Use only the "
             "Authorization header, client_secret or client_assertion."
         )
-    if (
-        "client_assertion_type" in form_credentials
-        and http_request.form["client_assertion_type"] != ASSERTION_TYPE
-    ):
+    if request.form.get("client_assertion_type", ASSERTION_TYPE) != ASSERTION_TYPE:
         return f"The client_assertion_type parameter must be {ASSERTION_TYPE}."
     if form_credentials - {"client_secret"} and len(form_credentials) == 1:
         return "Send both client_assertion and client_assertion_type, or neither."
-    credentials = read_credentials(http_request)
-    if (
-        credentials.form_client_id is not None
-        and len(credentials.form_client_id) > MAX_CLIENT_ID_LENGTH
-        and find_document_host(credentials.form_client_id) is None
-    ):
+    credentials = read_credentials()
+    client_id = credentials.form_client_id or ""
+    if len(client_id) > MAX_CLIENT_ID_LENGTH and find_document_host(client_id) is None:
         return (
             f"The client_id parameter must be at most {MAX_CLIENT_ID_LENGTH} characters long, or "
             "be the URL of a client ID metadata document."
         )
-    if credentials.form_client_id and credentials.claimed_id not in (
-        None,
-        credentials.form_client_id,
-    ):
+    if client_id and credentials.claimed_id not in (None, client_id):
         return "The client_id parameter does not match the client in the credentials."
     return None
 
 
-def read_credentials(http_request: Request) -> ClientCredentials:
+def read_credentials() -> ClientCredentials:
     """Read the client's credentials from the request, without verifying them."""
     return ClientCredentials(
-        read_basic(http_request.headers.get("Authorization", "")),
-        http_request.form.get("client_assertion"),
-        http_request.form.get("client_id") or None,
-        http_request.form.get("client_secret") or None,
+        read_basic(request.headers.get("Authorization", "")),
+        request.form.get("client_assertion"),
+        request.form.get("client_id") or None,
+        request.form.get("client_secret") or None,
     )
 
 
-def build_attempt(http_request: Request) -> OAuthAttempt:
+def build_attempt() -> OAuthAttempt:
     """Describe the request for rate limiting and the audit log."""
-    client_id = read_credentials(http_request).claimed_id
+    client_id = read_credentials().claimed_id
     audit = AuditContext(
-        Actor(ActorKind.CLIENT, client_id), http_request.remote_addr, request_id(http_request)
+        Actor(ActorKind.CLIENT, client_id), request.remote_addr, request_id(request)
     )
     return OAuthAttempt(client_id, audit)
 
@@ -240,13 +218,12 @@ class AuthlibClient(ClientMixin):
         self.method = method
         self.authenticated = authenticated
 
-    def audit_context(self, attempt: OAuthAttempt) -> AuditContext:
+    def audit_context(self) -> AuditContext:
         """Return the audit context, with the client as the actor if it has authenticated."""
+        audit = build_attempt().audit
         if self.authenticated is None:
-            return attempt.audit
-        return replace(
-            attempt.audit, actor=Actor(ActorKind(self.authenticated.kind.value), self.name)
-        )
+            return audit
+        return replace(audit, actor=Actor(ActorKind(self.authenticated.kind.value), self.name))
 
     def get_client_id(self) -> str:
         return self.name

@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 from authlib.oauth2.rfc6749 import InvalidClientError, JsonResponse
 from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
-from flask import Blueprint, Response, request
+from flask import Response, request
 
 from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients, server
@@ -19,8 +19,7 @@ from restante_server.extensions import app_state
 
 PATH = "/oauth/device_authorization"
 NAME = DeviceAuthorizationEndpoint.ENDPOINT_NAME
-blueprint = Blueprint("oauth_device", __name__)
-clients.install_error_handlers(blueprint)
+blueprint = clients.create_blueprint("oauth_device")
 
 
 class _DeviceAuthorization(DeviceAuthorizationEndpoint[clients.AuthlibClient, Any]):
@@ -32,7 +31,7 @@ class _DeviceAuthorization(DeviceAuthorizationEndpoint[clients.AuthlibClient, An
 
 
 def _start_login(client: clients.AuthlibClient) -> dict[str, Any]:
-    session, attempt = server.current_session(), clients.build_attempt(request)
+    session, attempt = server.current_session(), clients.build_attempt()
     count_device_login(
         session,
         attempt,
@@ -50,9 +49,7 @@ def _start_login(client: clients.AuthlibClient) -> dict[str, Any]:
         address=attempt.audit.address,
     )
     if login is None:
-        raise InvalidClientError(
-            "Client authentication failed. Check the client ID and credentials.", status_code=401
-        )
+        raise InvalidClientError(server.AUTHENTICATION_FAILED, status_code=401)
     verification_url = f"{app_state().settings.public_url}/device"
     return {
         "device_code": login.device_code,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 import orjson
-from flask import Blueprint, Response
+from flask import Response
 
 from blueprints.api_common.auth import RESOURCE_METADATA_PATH, public, requires
 from blueprints.oauth import authorization_code, clients, device, registration, revocation
@@ -20,8 +20,7 @@ from restante_server.extensions import app_state
 
 CACHE_SECONDS = 300
 
-blueprint = Blueprint("oauth_discovery", __name__)
-clients.install_error_handlers(blueprint)
+blueprint = clients.create_blueprint("oauth_discovery")
 
 
 @blueprint.get("/.well-known/oauth-authorization-server")
@@ -46,13 +45,11 @@ def metadata() -> Response:
             "code_challenge_methods_supported": [authorization_code.CHALLENGE_METHOD],
             "authorization_response_iss_parameter_supported": True,
             "client_id_metadata_document_supported": True,
-            "token_endpoint_auth_methods_supported": list(clients.ALL_AUTH_METHODS),
+            "token_endpoint_auth_methods_supported": clients.ALL_AUTH_METHODS,
             "token_endpoint_auth_signing_alg_values_supported": SIGNING_ALGORITHMS,
-            "revocation_endpoint_auth_methods_supported": list(clients.ALL_AUTH_METHODS),
+            "revocation_endpoint_auth_methods_supported": clients.ALL_AUTH_METHODS,
             "revocation_endpoint_auth_signing_alg_values_supported": SIGNING_ALGORITHMS,
-            "introspection_endpoint_auth_methods_supported": list(
-                clients.CONFIDENTIAL_AUTH_METHODS
-            ),
+            "introspection_endpoint_auth_methods_supported": clients.CONFIDENTIAL_AUTH_METHODS,
             "introspection_endpoint_auth_signing_alg_values_supported": algorithms,
             "service_documentation": f"{issuer}/api/docs",
         }
@@ -96,6 +93,5 @@ def key_set() -> Response:
 
 
 def _cacheable_json(content: dict[str, Any]) -> Response:
-    response = Response(orjson.dumps(content), mimetype="application/json")
-    response.headers["Cache-Control"] = f"public, max-age={CACHE_SECONDS}"
-    return response
+    headers = {"Cache-Control": f"public, max-age={CACHE_SECONDS}"}
+    return Response(orjson.dumps(content), headers=headers, mimetype="application/json")

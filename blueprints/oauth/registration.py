@@ -12,7 +12,7 @@ from authlib.oauth2.rfc7591 import (
     InvalidClientMetadataError,
     InvalidRedirectURIError,
 )
-from flask import Blueprint, Response, request
+from flask import Response, request
 from joserfc.errors import JoseError
 
 from blueprints.api_common.auth import public, requires
@@ -29,8 +29,7 @@ MAX_BODY_BYTES = 16 * 1024
 _USED_FIELDS = ("client_name", "token_endpoint_auth_method", "jwks", "jwks_uri")
 _FIXED_FIELDS = {"grant_types": ["authorization_code", "refresh_token"], "response_types": ["code"]}
 
-blueprint = Blueprint("oauth_registration", __name__)
-clients.install_error_handlers(blueprint)
+blueprint = clients.create_blueprint("oauth_registration")
 
 
 class _Registration(ClientRegistrationEndpoint[Any]):

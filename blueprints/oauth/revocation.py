@@ -6,7 +6,7 @@ from typing import Any
 
 from authlib.oauth2.rfc7009 import RevocationEndpoint
 from authlib.oauth2.rfc7662 import IntrospectionEndpoint
-from flask import Blueprint, Response, request
+from flask import Response
 
 from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients
@@ -16,8 +16,7 @@ from restante_server.extensions import app_state
 
 INTROSPECTION_PATH = "/oauth/introspect"
 INTROSPECTION_NAME = IntrospectionEndpoint.ENDPOINT_NAME
-blueprint = Blueprint("oauth_revocation", __name__)
-clients.install_error_handlers(blueprint)
+blueprint = clients.create_blueprint("oauth_revocation")
 
 REVOCATION_PATH = "/oauth/revoke"
 REVOCATION_NAME = RevocationEndpoint.ENDPOINT_NAME
@@ -89,7 +88,7 @@ class _Revocation(RevocationEndpoint[clients.AuthlibClient, Any, Any]):
             oauth_request.form["token"],
             holder=TokenHolder(client.name, client.authenticated),
             keys=state.token_keys,
-            audit=client.audit_context(clients.build_attempt(request)),
+            audit=client.audit_context(),
         )
 
     def revoke_token(self, token: bytes, oauth_request: AuthlibRequest) -> None:

@@ -36,6 +36,7 @@ from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"
+AUTHENTICATION_FAILED = "Client authentication failed. Check the client ID and credentials."
 
 
 AuthlibRequest = OAuth2Request[clients.AuthlibClient, Any]
@@ -103,7 +104,7 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
     ) -> clients.AuthlibClient:
         """Authenticate the client. Unknown clients and wrong or missing credentials get one error."""
         issuer = app_state().settings.public_url
-        session, credentials = current_session(), clients.read_credentials(request)
+        session, credentials = current_session(), clients.read_credentials()
         audiences = (issuer, issuer + TOKEN_PATH)
         known = find_login_client(session, credentials.claimed_id or "")
         client = None
@@ -116,10 +117,7 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
             audiences_here = (*audiences, oauth_request.uri)
             client = browser_clients.authenticate(session, known, oauth_request, audiences_here)
         if client is None:
-            raise InvalidClientError(
-                "Client authentication failed. Check the client ID and credentials.",
-                status_code=401,
-            )
+            raise InvalidClientError(AUTHENTICATION_FAILED, status_code=401)
         oauth_request.client = client
         return client
 
@@ -139,6 +137,12 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
         return _handle_oauth_error(error)
 
 
+def to_oauth_error(error: InvalidScope | InvalidTarget) -> OAuth2Error:
+    """Convert an error of the engine to its equivalent in authlib."""
+    kind = InvalidScopeError if isinstance(error, InvalidScope) else InvalidTargetError
+    return kind(error.detail)
+
+
 def current_session() -> Session:
     """Return the session of the current request's transaction."""
     session: Session = g.session
@@ -152,10 +156,11 @@ def read_resource() -> Audience | None:
 
 def handle_oauth_request(work: Callable[[], Response], *required: str) -> Response:
     """Validate the form and its `required` parameters, then run `work` in one transaction."""
-    error_response = clients.reject_invalid_form(*required)
-    if error_response is not None:
-        return error_response
-    attempt = clients.build_attempt(request)
+    if request.method != "POST":
+        return clients.reject_method()
+    if description := clients.find_form_error(*required):
+        return clients.oauth_error("invalid_request", description)
+    attempt = clients.build_attempt()
     if attempt.client and "client_assertion" in request.form:
         browser_clients.refresh_keys(attempt.client)
 
@@ -168,10 +173,8 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
             response = _handle_oauth_error(InvalidGrantError(text))
             response.headers["Retry-After"] = "60"  # Tells the SDK to keep the login.
             return response
-        except InvalidScope as error:
-            return _handle_oauth_error(InvalidScopeError(error.detail))
-        except InvalidTarget as error:
-            return _handle_oauth_error(InvalidTargetError(error.detail))
+        except (InvalidScope, InvalidTarget) as error:
+            return _handle_oauth_error(to_oauth_error(error))
         except RateLimited as error:
             return clients.render_rate_limit(error)
 
@@ -191,12 +194,12 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
 
 def _handle_oauth_error(error: OAuth2Error) -> Response:
     """Convert an OAuth error to a response, counting and auditing it as its type requires."""
-    session, attempt = current_session(), clients.build_attempt(request)
+    session, attempt = current_session(), clients.build_attempt()
     text = error.description or "The server rejected the request."
     if error.error == "invalid_client":
         reason = "client authentication failed"
         denials.record_token_denial(session, attempt.client, reason, audit=attempt.audit)
-        if clients.read_credentials(request).method is not clients.ClientAuthMethod.NONE:
+        if clients.read_credentials().method is not clients.ClientAuthMethod.NONE:
             denials.count_wrong_secret(session, attempt)
         return clients.oauth_error(error.error, text, 401, WWW_Authenticate=clients.BASIC_CHALLENGE)
     if error.error == "invalid_grant":

@@ -20,7 +20,7 @@ from authlib.oauth2.rfc8628 import (
     ExpiredTokenError,
     SlowDownError,
 )
-from flask import Blueprint, Response, request
+from flask import Response, request
 
 from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients, server
@@ -90,13 +90,11 @@ class IssueTokenMixin:
 
     def generate_token(self, *_args: Any, **_kwargs: Any) -> dict[str, Any]:
         """Return the fields of the token response (RFC 6749, section 5.1)."""
-        granted = self.granted
+        granted, session = self.granted, server.current_session()
         # Every grant type ends here. The error rolls back, so no code or refresh token is used up.
-        require_active_tenant(
-            server.current_session(), granted.client.tenant_id, granted.client.public_id
-        )
+        require_active_tenant(session, granted.client.tenant_id, granted.client.public_id)
         issued = app_state().token_keys.issue(
-            server.current_session(),
+            session,
             granted.client,
             granted.scopes,
             granted.audience,
@@ -111,7 +109,7 @@ class IssueTokenMixin:
         if granted.refresh_token is None:
             return fields
         # The client of a login may not know which agent the member chose.
-        name = load_client_name(server.current_session(), granted.client.principal_id)
+        name = load_client_name(session, granted.client.principal_id)
         return fields | {"refresh_token": granted.refresh_token, "agent_name": name}
 
     def grant_login(self, result: LoginGrant) -> _TokenGrant:
@@ -192,7 +190,7 @@ class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.AuthlibClient, _T
             requested_audience=server.read_resource(),
             retry_key=_read_retry_key(),
             tokens=app_state().refresh_tokens,
-            audit=self.request.client.audit_context(clients.build_attempt(request)),
+            audit=self.request.client.audit_context(),
         )
         if result is None:
             raise InvalidGrantError(_INVALID_GRANT_MESSAGE)
@@ -221,7 +219,7 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[clients.AuthlibClient, _
             device_code,
             derived_tokens=tokens.derive_children(device_code, key) if key else (),
             client=self.request.client.name,
-            audit=self.request.client.audit_context(clients.build_attempt(request)),
+            audit=self.request.client.audit_context(),
         )
         if isinstance(result, DevicePollError):
             error_class, text = _POLL_ERRORS[result]
@@ -235,8 +233,7 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[clients.AuthlibClient, _
 GRANTS = (_ClientCredentialsGrant, _RefreshGrant, _DeviceCodeGrant)
 
 
-blueprint = Blueprint("oauth_token", __name__)
-clients.install_error_handlers(blueprint)
+blueprint = clients.create_blueprint("oauth_token")
 for _grant in GRANTS:
     server.server.register_grant(_grant)
 

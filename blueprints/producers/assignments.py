@@ -26,7 +26,6 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.models.coordination import RoutingPolicy
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.clock import format_timestamp
 
 router = Router(coordination, tag="Assignments")
 
@@ -133,22 +132,17 @@ def _render_assignment(
     slugs = {project.id: project.slug for project in principal.projects.values()}
     # `tenant:events:cancel` finds any assignment, but gives no access to its result.
     result = row.result if assignments.may_read(principal, row) else None
-    return {
-        "assignment_id": row.public_id,
-        "project": slugs[row.project_id],
-        "state": row.state,
-        "agent_id": row.agent_public_id,
-        "event_id": row.event_public_id,
-        "policy": row.policy,
-        "capability": row.capability,
-        "routing": list_decisions(session, row.assignment_id),
-        "result": None if result is None else Fragment(result),
-        "reason": row.reason,
-        "created_by": row.created_by,
-        "created_at": format_timestamp(row.created_at),
-        "deadline_at": format_timestamp(row.deadline_at),
-        "ended_at": format_timestamp(row.ended_at),
-    }
+    response = Assignment.of(
+        row,
+        assignment_id=row.public_id,
+        project=slugs[row.project_id],
+        agent_id=row.agent_public_id,
+        event_id=row.event_public_id,
+        routing=[],
+        result=None if result is None else Fragment(result),
+    )
+    # The decisions are stored in their serialized form.
+    return response.to_dict() | {"routing": list_decisions(session, row.assignment_id)}
 
 
 READ_ACCESS = any_of(ScopeAction.READ, ScopeAction.PUBLISH, TenantScope.EVENTS_READ)
@@ -258,17 +252,11 @@ def create_assignment(
     agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses or ())
     candidates = None if addresses is None else tuple(agent_ids[text] for text in addresses)
     work = assignments.AssignmentRequest(
-        project=body.project,
         payload=body.payload.text,
-        capability=body.capability,
         candidates=candidates,
         policy=RoutingPolicy(body.policy),
-        sticky_key=body.sticky_key,
-        deadline_seconds=body.deadline_seconds,
-        unread_timeout_seconds=body.unread_timeout_seconds,
-        max_candidates=body.max_candidates,
-        causation_id=body.causation_id,
         report=frozenset(body.report or ()),
+        **body.model_dump(exclude={"payload", "candidates", "policy", "report"}),
     )
 
     def create() -> str:

@@ -54,7 +54,6 @@ from restante.storage.clock import database_now
 from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state
 
-PUBLISH_ERRORS = (errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
 PUBLISH_DESCRIPTION = (
     "The request is atomic: the server stores all of the events or none. It can create up to "
     f"{MAX_EVENTS:,} events with {MAX_TOTAL_BYTES // 2**20} MiB of payloads, counting each "
@@ -75,6 +74,18 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
     "status": "pending",
     "presence": {"mode": "away", "last_seen_at": None, "pending": 1},
 }
+
+PUBLISH_OPTIONS: dict[str, Any] = {
+    "access": PUBLISH_ACCESS,
+    "response_examples": {"basic": {"events": [PUBLISHED_EXAMPLE]}},
+    "status": 201,
+    "problems": (errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge),
+    "idempotent": True,
+    "traced": True,
+    "body_limit": BodyLimit.BATCH,
+    "grouped": True,
+}
+"""The parts of the declaration that both publish endpoints share."""
 
 blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
 router = Router(blueprint, tag="Publishing")
@@ -346,7 +357,6 @@ READ_ACCESS = any_of(
 
 @router.post(
     "",
-    access=PUBLISH_ACCESS,
     summary="Publish events",
     description="Publishes one event or a batch to the inboxes of one or more agents. "
     f"{PUBLISH_DESCRIPTION}",
@@ -359,13 +369,7 @@ READ_ACCESS = any_of(
             ]
         },
     },
-    response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
-    status=201,
-    problems=PUBLISH_ERRORS,
-    idempotent=True,
-    traced=True,
-    body_limit=BodyLimit.BATCH,
-    grouped=True,
+    **PUBLISH_OPTIONS,
 )
 def publish_events(call: ApiRequest, body: PublishBody) -> ApiResponse[PublishResponse]:
     """Publish to the recipients that the body names."""
@@ -390,16 +394,8 @@ def list_receipts(
     recipient_id = None
     if query.recipient is not None:
         recipient_id = resolve_agent_id(session, call.principal.tenant_id, query.recipient)
-    receipts, token = load_receipts(
-        session,
-        call.principal,
-        ReceiptQuery(
-            correlation_id=query.correlation_id,
-            recipient_id=recipient_id,
-            limit=query.limit,
-            page_token=query.page_token,
-        ),
-    )
+    filters = ReceiptQuery(recipient_id=recipient_id, **query.model_dump(exclude={"recipient"}))
+    receipts, token = load_receipts(session, call.principal, filters)
     return ApiResponse({"events": receipts, "next_page_token": token})
 
 
@@ -452,17 +448,10 @@ def cancel_event(
 
 @agent_router.post(
     "/events",
-    access=PUBLISH_ACCESS,
     summary="Publish events to one agent",
     description=f"Publishes one event or a batch to the agent in the URL. {PUBLISH_DESCRIPTION}",
     examples={"basic": MESSAGE_EXAMPLE, "batch": {"events": [MESSAGE_EXAMPLE]}},
-    response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
-    status=201,
-    problems=PUBLISH_ERRORS,
-    idempotent=True,
-    traced=True,
-    body_limit=BodyLimit.BATCH,
-    grouped=True,
+    **PUBLISH_OPTIONS,
 )
 def publish_to_agent(
     call: ApiRequest, agent_id: str, body: PublishToAgentBody

@@ -27,7 +27,6 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.models.coordination import Room as RoomModel
 from restante.models.coordination import RoomPost as RoomPostModel
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state
 
 router = Router(coordination, tag="Rooms")
@@ -122,14 +121,8 @@ def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> 
     def create() -> str:
         agent_ids = resolve_addresses(session, call.principal.tenant_id, body.members)
         with report_addresses_as_given(agent_ids):
-            room_id = rooms.create_room(
-                session,
-                call.principal,
-                project=body.project,
-                name=body.name,
-                members=list(agent_ids.values()),
-            )
-        return room_id.hex()
+            values = dict(body, members=list(agent_ids.values()))
+            return rooms.create_room(session, call.principal, **values).hex()
 
     room_id = bytes.fromhex(run_once(session, call, create))
     room = rooms.get_room(session, call.principal, room_id, ScopeAction.PUBLISH)
@@ -146,7 +139,7 @@ def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> 
 )
 def list_rooms(session: Session, call: ApiRequest, query: fields.ListQuery) -> RoomList:
     """List the rooms that the caller may read."""
-    page = rooms.list_rooms(session, call.principal, limit=query.limit, token=query.page_token)
+    page = rooms.list_rooms(session, call.principal, **query.paging)
     return RoomList.of(page)
 
 
@@ -346,10 +339,5 @@ def list_room_posts(
 
 
 def _serialize_post(post: RoomPostModel) -> dict[str, Any]:
-    return {
-        "post_id": encode_id(Prefix.POST, post.post_id),
-        "number": post.number,
-        "author": post.author,
-        "content": Fragment(post.content),
-        "created_at": format_timestamp(post.created_at),
-    }
+    post_id = encode_id(Prefix.POST, post.post_id)
+    return RoomPost.of(post, post_id=post_id, content=Fragment(post.content)).to_dict()

@@ -235,7 +235,7 @@ def create_schedule(
 )
 def list_schedules(session: Session, call: ApiRequest, query: ListQuery) -> ScheduleList:
     """List the caller's schedules."""
-    page = manage.list_schedules(session, call.principal, limit=query.limit, token=query.page_token)
+    page = manage.list_schedules(session, call.principal, **query.paging)
     return ScheduleList.of(page)
 
 
@@ -314,9 +314,7 @@ def _build_event(
     agent_ids = resolve_addresses(session, call.principal.tenant_id, list_addresses([event], None))
     try:
         with report_addresses_as_given(agent_ids):
-            yield build_publications(
-                event, app_state().settings, agent_ids, path_agent_id=None, traceparent=None
-            )[0]
+            yield build_publications(event, app_state().settings, agent_ids)[0]
     except (ValidationFailed, PayloadTooLarge) as error:
         for item in error.members.get("errors", [error.members]):
             if "pointer" in item:

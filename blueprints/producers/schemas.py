@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import accumulate, chain
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 from pydantic import (
     Field,
@@ -35,6 +35,7 @@ MAX_EVENTS = 1000
 MAX_TOTAL_BYTES = 32 * 1024 * 1024
 
 _NO_REPORT: frozenset[str] = frozenset()
+ReportedOutcome = Literal["completed", "quarantined", "expired", "cancelled"]
 ShortText = Annotated[fields.PrintableText, Field(min_length=1, max_length=200)]
 Title = Annotated[str, Field(max_length=MAX_TITLE_LENGTH, pattern=TITLE_PATTERN)]
 CausationId = Annotated[
@@ -70,19 +71,15 @@ def _check_size(
         if len(payload.text) > max_payload_bytes:
             pointer = f"/events/{index}/payload" if is_batch else "/payload"
             raise PayloadTooLarge.for_payload(len(payload.text), max_payload_bytes, pointer)
-    count = sum(
-        len(names) * len(group) for names, group in zip(recipient_lists, payloads, strict=True)
-    )
+    groups = list(zip(recipient_lists, payloads, strict=True))
+    count = sum(len(names) * len(group) for names, group in groups)
     if count > MAX_EVENTS:
         raise ValidationFailed.at(
             "",
             f"The request would create {count} events, and the limit is {MAX_EVENTS}. Split it "
             "into smaller requests.",
         )
-    total_bytes = sum(
-        len(names) * sum(len(raw.text) for raw in group)
-        for names, group in zip(recipient_lists, payloads, strict=True)
-    )
+    total_bytes = sum(len(names) * len(raw.text) for names, group in groups for raw in group)
     if total_bytes > MAX_TOTAL_BYTES:
         raise PayloadTooLarge(
             f"The payloads total {total_bytes} bytes, counted once per recipient, and the limit "
@@ -170,12 +167,7 @@ class AgentPublication(fields.RequestModel):
         "with the reason `superseded`. A claimed event may finish, but is cancelled instead of "
         "being retried. Quarantined events stay.",
     )
-    report: (
-        Annotated[
-            list[Literal["completed", "quarantined", "expired", "cancelled"]], Field(max_length=4)
-        ]
-        | None
-    ) = Field(
+    report: Annotated[list[ReportedOutcome], Field(max_length=4)] | None = Field(
         None,
         description="The outcomes for which you want a `delivery_report` event in your own "
         "inbox. The report for `completed` contains the `result`. Only agents can receive "
@@ -238,24 +230,22 @@ def _count_siblings(item: Any) -> int:
     return len(payload.siblings) if type(payload) is RawJson else 0
 
 
+T = TypeVar("T")
+Batch = Annotated[
+    list[T], Field(min_length=1, max_length=MAX_EVENTS), WrapValidator(validate_distinct_envelopes)
+]
+
+
 class AgentPublicationBatch(fields.RequestModel):
     """A batch of events for the agent in the URL."""
 
-    events: Annotated[
-        list[AgentPublication],
-        Field(min_length=1, max_length=MAX_EVENTS),
-        WrapValidator(validate_distinct_envelopes),
-    ] = Field(description="The events to publish, in order.")
+    events: Batch[AgentPublication] = Field(description="The events to publish, in order.")
 
 
 class AddressedPublicationBatch(fields.RequestModel):
     """A batch of events, each with its own recipients."""
 
-    events: Annotated[
-        list[AddressedPublication],
-        Field(min_length=1, max_length=MAX_EVENTS),
-        WrapValidator(validate_distinct_envelopes),
-    ] = Field(description="The events to publish, in order.")
+    events: Batch[AddressedPublication] = Field(description="The events to publish, in order.")
 
 
 class PublishRequest(RootModel[AddressedPublication | AddressedPublicationBatch]):
@@ -303,8 +293,8 @@ def build_publications(
     settings: Settings,
     agent_ids: Mapping[str, bytes],
     *,
-    path_agent_id: str | None,
-    traceparent: str | None,
+    path_agent_id: str | None = None,
+    traceparent: str | None = None,
     types_checked: bool = False,
 ) -> list[Publication]:
     """Convert a request body to the engine's publications.

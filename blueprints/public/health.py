@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from flask import Blueprint, Response
-from orjson import dumps
 from sqlalchemy.orm import Session
 
 from blueprints.api_common.auth import public, requires
+from blueprints.api_common.call import NO_STORE, ApiResponse
 from restante.errors import CommitsLost, RestanteError
 from restante.inbox.readiness import is_writable
 from restante.inbox.timers import oldest_due
@@ -56,17 +56,13 @@ def _lag_seconds(session: Session) -> float:
 
 
 def _json_response(content: dict[str, Any], status: int = 200) -> Response:
-    response = Response(dumps(content), status, mimetype="application/json")
-    if status == 503:
-        response.headers["Retry-After"] = "1"
-    response.headers["Cache-Control"] = "no-store"
-    return response
+    headers = {**NO_STORE, "Retry-After": "1"} if status == 503 else NO_STORE
+    return ApiResponse(content, status, headers).to_flask()
 
 
 @blueprint.get("/metrics")
 @requires(public("the reverse proxy must keep this route private"))
 def metrics() -> Response:
     """Return all metrics in the Prometheus text format."""
-    response = Response(app_state().metrics.render(), content_type=PROMETHEUS_MEDIA_TYPE)
-    response.headers["Cache-Control"] = "no-store"
-    return response
+    body = app_state().metrics.render()
+    return Response(body, headers=NO_STORE, content_type=PROMETHEUS_MEDIA_TYPE)

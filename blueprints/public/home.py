@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, redirect, render_template, request
+from flask import Blueprint, redirect, render_template
 from werkzeug import Response
 
 from blueprints.api_common.auth import public, requires
@@ -18,6 +18,6 @@ blueprint = Blueprint("home", __name__)
 @requires(public("shows no stored data"))
 def home() -> Response:
     """Show the home page, or redirect to the console if the browser has a session cookie."""
-    if read_cookie(request, SESSION_COOKIE) is not None:
+    if read_cookie(SESSION_COOKIE) is not None:
         return add_security_headers(redirect(home_url(), 303))
     return page_response(render_template("home.html", url=app_state().settings.public_url))

@@ -135,22 +135,15 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
     page_errors = (errors.PageTokenInvalid,) if is_paged else ()
     key_errors = IDEMPOTENCY_ERRORS if endpoint.idempotent else ()
     extra_errors = (*body_errors, *page_errors, *endpoint.problems, *key_errors)
-    return responses | problem_responses(extra_errors)
+    return responses | problem_responses(*COMMON_ERRORS, *extra_errors)
 
 
-def problem_responses(
-    extra_errors: Iterable[type[errors.RestanteError]],
-    *,
-    common_errors: Iterable[type[errors.RestanteError]] = COMMON_ERRORS,
-) -> dict[str, Any]:
-    """Return the error responses by status: those of every operation, and `extra_errors`."""
-    problem_types: dict[int, list[ProblemType]] = defaultdict(list)
-    for error in (*common_errors, *extra_errors):
-        if PROBLEM_TYPES[error] not in problem_types[PROBLEM_TYPES[error].status]:
-            problem_types[PROBLEM_TYPES[error].status].append(PROBLEM_TYPES[error])
-    return {
-        str(status): describe_problems(problem_types[status]) for status in sorted(problem_types)
-    }
+def problem_responses(*possible: type[errors.RestanteError]) -> dict[str, Any]:
+    """Return the error responses by status."""
+    by_status: dict[int, list[ProblemType]] = defaultdict(list)
+    for kind in dict.fromkeys(PROBLEM_TYPES[error] for error in possible):
+        by_status[kind.status].append(kind)
+    return {str(status): describe_problems(by_status[status]) for status in sorted(by_status)}
 
 
 def _json_content(content: dict[str, Any], names: AbstractSet[str]) -> dict[str, Any]:
@@ -158,8 +151,9 @@ def _json_content(content: dict[str, Any], names: AbstractSet[str]) -> dict[str,
     return {"application/json": {**content, "examples": examples}}
 
 
-def describe_problems(problem_types: list[ProblemType]) -> dict[str, Any]:
+def describe_problems(kinds: list[ProblemType]) -> dict[str, Any]:
     """Describe an error response that is one of these problem types, all with the same status."""
+    examples = {kind.slug: {"$ref": f"#/components/examples/{kind.slug}"} for kind in kinds}
     headers_by_status = {
         401: ["WWW-Authenticate", "Accept-Signature"],
         403: ["WWW-Authenticate"],
@@ -167,20 +161,9 @@ def describe_problems(problem_types: list[ProblemType]) -> dict[str, Any]:
         503: ["Retry-After"],
     }
     return {
-        "description": "; ".join(
-            f"[{problem_type.slug}]({problem_type.type}): {problem_type.title}"
-            for problem_type in problem_types
-        ),
-        "headers": header_refs(*headers_by_status.get(problem_types[0].status, [])),
-        "content": {
-            MEDIA_TYPE: {
-                "schema": PROBLEM,
-                "examples": {
-                    problem_type.slug: {"$ref": f"#/components/examples/{problem_type.slug}"}
-                    for problem_type in problem_types
-                },
-            }
-        },
+        "description": "; ".join(f"[{kind.slug}]({kind.type}): {kind.title}" for kind in kinds),
+        "headers": header_refs(*headers_by_status.get(kinds[0].status, [])),
+        "content": {MEDIA_TYPE: {"schema": PROBLEM, "examples": examples}},
     }
 
 
@@ -456,21 +439,20 @@ def _load_static_paths() -> dict[str, Any]:
         }
 
     paths: dict[str, Any] = expand(static["paths"])
-    paths["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"] |= problem_responses(())
+    paths["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"] |= problem_responses(
+        *COMMON_ERRORS
+    )
     paths["/in/{source_id}"]["post"]["responses"] |= problem_responses(
-        (
-            errors.SourceSignatureInvalid,
-            MalformedJson,
-            BodyTooLarge,
-            errors.RecipientRefused,
-            errors.InboxFull,
-        ),
-        common_errors=(errors.NotFound, *SERVER_ERRORS),
+        errors.NotFound,
+        *SERVER_ERRORS,
+        errors.SourceSignatureInvalid,
+        MalformedJson,
+        BodyTooLarge,
+        errors.RecipientRefused,
+        errors.InboxFull,
     )
     card = paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]
-    card["responses"] |= problem_responses(
-        (ProtocolDisabled,), common_errors=(errors.NotFound, *SERVER_ERRORS)
-    )
+    card["responses"] |= problem_responses(errors.NotFound, *SERVER_ERRORS, ProtocolDisabled)
     for name, path in (("base", ""), ("legacy", ".well-known/agent.json")):
         names = {
             "operationId": f"get_{name}_agent_card",
@@ -487,7 +469,7 @@ def _add_rpc_problems(
 ) -> None:
     """Add problem responses to a JSON-RPC endpoint. Some statuses can also have a JSON-RPC error."""
     responses = path["post"]["responses"]
-    for status, problems in problem_responses(extra_errors).items():
+    for status, problems in problem_responses(*COMMON_ERRORS, *extra_errors).items():
         if rpc_error := responses.get(status):
             problems["description"] = f"{rpc_error['description']} Or: {problems['description']}"
             problems["content"] |= rpc_error["content"]

@@ -7,7 +7,13 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.forms import (
+    FormError,
+    field_errors,
+    paging,
+    previous_result,
+    save_result,
+)
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -42,15 +48,8 @@ ROLE_DESCRIPTIONS = {
 @permission_required(Permission.MEMBERS_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of members, sorted by email address."""
-    page = manage.list_members(
-        session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
-    )
-    return render_template(
-        "console/access/members.html",
-        members=page.items,
-        page_token=page.next_token,
-        roles_from_groups=_roles_come_from_groups(),
-    )
+    page = manage.list_members(session, current_user.admin, **paging(PAGE_SIZE))
+    return render_template("console/access/members.html", page=page)
 
 
 @blueprint.get("/members/invite")
@@ -109,7 +108,7 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
 def revoke_passkeys(session: Session, member_id: str) -> Response:
     """Remove all of a member's passkeys, and end their sessions."""
     manage.revoke_member_passkeys(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/role")
@@ -123,7 +122,7 @@ def set_role(session: Session, member_id: str) -> Response:
         return _render_member(session, member_id, FormError(field_errors(error)["role"]))
     except manage.LastAdmin as error:
         return _render_member(session, member_id, FormError(error.detail, status=409))
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/disable")
@@ -136,7 +135,7 @@ def disable(session: Session, member_id: str) -> Response:
         return _render_member(session, member_id, FormError(error.detail, status=409))
     if request.form.get("revoke_logins") == "yes":
         manage.revoke_logins_approved_by(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/logins/revoke")
@@ -144,7 +143,7 @@ def disable(session: Session, member_id: str) -> Response:
 def revoke_logins(session: Session, member_id: str) -> Response:
     """Revoke all device logins that the member approved."""
     manage.revoke_logins_approved_by(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/enable")
@@ -152,7 +151,7 @@ def revoke_logins(session: Session, member_id: str) -> Response:
 def enable(session: Session, member_id: str) -> Response:
     """Enable a disabled member."""
     manage.enable_member(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/sessions/end")
@@ -160,7 +159,7 @@ def enable(session: Session, member_id: str) -> Response:
 def end_sessions(session: Session, member_id: str) -> Response:
     """End all of a member's sessions."""
     manage.end_member_sessions(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/sessions/<session_id>/end")
@@ -168,7 +167,7 @@ def end_sessions(session: Session, member_id: str) -> Response:
 def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     manage.end_member_session(session, current_user.admin, member_id, session_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 def _describe_permissions(role: Role) -> list[str]:
@@ -177,13 +176,11 @@ def _describe_permissions(role: Role) -> list[str]:
     return [description.partition(" (a service ")[0] for description in descriptions]
 
 
-def _redirect_to_member(member_id: str) -> Response:
-    return redirect(url_for(".show", member_id=member_id), 303)
-
-
-def _roles_come_from_groups() -> bool:
-    """Return whether the identity provider's groups decide the roles."""
-    return bool(app_state().settings.oidc_groups)
+@blueprint.context_processor
+def _describe_roles() -> dict[str, object]:
+    """Tell every page what the roles mean, and whether the identity provider's groups decide them."""
+    from_groups = bool(app_state().settings.oidc_groups)
+    return {"role_descriptions": ROLE_DESCRIPTIONS, "roles_from_groups": from_groups}
 
 
 def _render_form(error: FormError | None = None) -> Response:
@@ -192,8 +189,6 @@ def _render_form(error: FormError | None = None) -> Response:
         error=error,
         email=request.form.get("email", "")[:254],
         role=request.form.get("role", Role.OPERATOR.value),
-        role_descriptions=ROLE_DESCRIPTIONS,
-        roles_from_groups=_roles_come_from_groups(),
     )
 
 
@@ -224,8 +219,6 @@ def _render_member(session: Session, member_id: str, error: FormError | None = N
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.role, Permission.DEVICES_APPROVE),
-        role_descriptions=ROLE_DESCRIPTIONS,
-        roles_from_groups=_roles_come_from_groups(),
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
         last_admin=manage.is_last_admin(session, admin, member),

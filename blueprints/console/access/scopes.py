@@ -12,7 +12,7 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, check_reason, read_reason
+from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_live_agent, load_names, load_slugs
 from blueprints.console.common.responses import render_form
@@ -51,11 +51,10 @@ def index(session: Session) -> ResponseReturnValue:
     agents, token = grants.list_agent_grants(
         session,
         admin,
-        limit=AGENTS_PER_PAGE,
-        token=args.get("page"),
         name_part=name_part,
         project=project,
         action=action,
+        **paging(AGENTS_PER_PAGE),
     )
     return render_template(
         "console/access/scopes.html",
@@ -75,10 +74,9 @@ def history(session: Session) -> ResponseReturnValue:
     page = list_entries(
         session,
         admin.tenant_id,
-        limit=ENTRIES_PER_PAGE,
-        token=request.args.get("page"),
         action=Action.GRANT_ASSIGN,
         target=agent,
+        **paging(ENTRIES_PER_PAGE),
     )
     changes = group_grant_changes(page.items)
     ids = [text for change in changes for text in (change.agent, change.actor)]
@@ -203,31 +201,22 @@ def group_grant_changes(entries: Iterable[AuditEntry]) -> list[GrantChange]:
     """Combine consecutive audit entries about the same agent and request, keeping their order."""
     changes: list[GrantChange] = []
     for entry in entries:
-        last = changes[-1] if changes else None
-        same = (
-            last is not None
-            and entry.request_id is not None
-            and (last.agent, last.request_id) == (entry.target, entry.request_id)
-        )
-        if last is None or not same:
+        previous = (changes[-1].agent, changes[-1].request_id) if changes else None
+        if entry.request_id is None or (entry.target, entry.request_id) != previous:
             actor = entry.actor_id or f"the {entry.actor_kind}"
-            last = GrantChange(entry.at, entry.target or "", actor, entry.request_id)
-            changes.append(last)
+            changes.append(GrantChange(entry.at, entry.target or "", actor, entry.request_id))
+        last = changes[-1]
         # The member's own text comes last, and must not be parsed as a change.
         listed, _, why = f"; {entry.reason or ''}".partition(f"; {_WHY}")
         last.why = why or last.why
         for part in listed.split("; "):
             if part.startswith(_WITHDRAWN):
-                last.withdrawn = [*_parse_scopes(part, _WITHDRAWN), *last.withdrawn]
+                last.withdrawn = [*part.removeprefix(_WITHDRAWN).split(", "), *last.withdrawn]
             elif part.startswith((_GIVEN, "agent:", "tenant:")):  # Initial grants have no label.
-                last.given = [*_parse_scopes(part, _GIVEN), *last.given]
+                last.given = [*part.removeprefix(_GIVEN).split(", "), *last.given]
             elif part:
                 last.other = part
     return changes
-
-
-def _parse_scopes(reason: str, label: str) -> list[str]:
-    return reason.removeprefix(label).split(", ")
 
 
 def _split_scope(scope: str) -> tuple[str, str]:

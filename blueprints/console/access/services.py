@@ -9,9 +9,8 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
-from werkzeug.datastructures import MultiDict
 
-from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.forms import FormError, field_errors, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.new_secrets import (
     create_secret_once,
@@ -76,15 +75,13 @@ def index(session: Session) -> ResponseReturnValue:
         session,
         current_user.admin,
         SERVICE,
-        limit=PAGE_SIZE,
-        token=args.get("page"),
         status=status,
         name_part=name_part,
+        **paging(PAGE_SIZE),
     )
     return render_template(
         "console/access/services.html",
-        services=page.items,
-        page_token=page.next_token,
+        page=page,
         name_part=name_part,
         selected_status=status,
         statuses=list(ClientStatus),
@@ -102,7 +99,8 @@ def new(session: Session) -> Response:
 @permission_required(Permission.GRANTS_WRITE, sudo_label="Create service")
 def create(session: Session) -> Response:
     """Create a service, and show its secret once."""
-    name, scopes = request.form.get("name", "").strip(), _parse_scopes(request.form)
+    name, typed = request.form.get("name", "").strip(), request.form.get("more", "").split()
+    scopes = list(dict.fromkeys([*request.form.getlist("scope"), *typed]))
     try:
         service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
@@ -115,9 +113,16 @@ def create(session: Session) -> Response:
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, service_id: str) -> ResponseReturnValue:
     """Show a service's scopes and credentials, or the secret that was just created."""
-    if secret := take_secret(session):
-        return _render_secret(session, service_id, secret, is_new=request.args["new"] == "service")
-    return _render_service(session, service_id)
+    if not (secret := take_secret(session)):
+        return _render_service(session, service_id)
+    service = read_client(session, current_user.admin, SERVICE, service_id)
+    return render_template(
+        "console/access/service_secret.html",
+        service=service,
+        secret=secret,
+        new=request.args["new"] == "service",
+        environment=format_environment(app_state().settings.public_url, service.public_id, secret),
+    )
 
 
 @blueprint.post("/services/<service_id>/credentials")
@@ -171,10 +176,14 @@ def _change_status(session: Session, service_id: str, status: ClientStatus) -> R
 
 def _render_form(error: FormError | None = None) -> Response:
     form = request.form
+    groups = {
+        title: [item for item in SCOPE_DESCRIPTIONS.items() if item[0].split(":")[1] in parts]
+        for title, parts in SCOPE_GROUPS.items()
+    }
     return render_form(
         "console/access/service_new.html",
         error=error,
-        groups=_group_scopes(),
+        groups=groups,
         privileged_scopes=PRIVILEGED_SCOPES,
         name=form.get("name", "")[:190],
         checked_scopes=form.getlist("scope"),
@@ -198,34 +207,3 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
         credentials=page.items,
         can_add_secret=len(secrets) < credentials.MAX_SECRETS,
     )
-
-
-def _render_secret(
-    session: Session, service_id: str, secret: str, *, is_new: bool
-) -> ResponseReturnValue:
-    service = read_client(session, current_user.admin, SERVICE, service_id)
-    return render_template(
-        "console/access/service_secret.html",
-        service=service,
-        secret=secret,
-        new=is_new,
-        environment=format_environment(app_state().settings.public_url, service.public_id, secret),
-    )
-
-
-def _group_scopes() -> dict[str, list[tuple[str, str]]]:
-    """Return (scope, description) pairs under each heading of the form."""
-    return {
-        title: [
-            (scope, description)
-            for scope, description in SCOPE_DESCRIPTIONS.items()
-            if scope.split(":")[1] in parts
-        ]
-        for title, parts in SCOPE_GROUPS.items()
-    }
-
-
-def _parse_scopes(form: MultiDict[str, str]) -> list[str]:
-    """Return the selected scopes, then the typed ones, without duplicates."""
-    typed = form.get("more", "").split()
-    return list(dict.fromkeys([*form.getlist("scope"), *typed]))

@@ -11,7 +11,7 @@ import hmac
 import secrets
 from datetime import timedelta
 
-from flask import Request
+from flask import request
 from werkzeug import Response
 
 from restante_server.extensions import app_state
@@ -27,7 +27,7 @@ THEMES = ("light", "dark")
 _MAX_COOKIE_LENGTH = 200
 
 
-def read_cookie(request: Request, name: str, *, max_length: int = _MAX_COOKIE_LENGTH) -> str | None:
+def read_cookie(name: str, *, max_length: int = _MAX_COOKIE_LENGTH) -> str | None:
     """Return the cookie's value, or None if it is missing, empty or too long to be ours."""
     value = request.cookies.get(cookie_name(name), "")
     return value if value and len(value) <= max_length else None
@@ -38,26 +38,18 @@ def set_cookie(
 ) -> None:
     """Set a cookie. Without `max_age` it lasts until the browser closes."""
     response.set_cookie(
-        cookie_name(name),
-        value,
-        max_age=max_age,
-        path="/",
-        secure=is_https(),
-        httponly=True,
-        samesite="Lax",
+        cookie_name(name), value, max_age=max_age, secure=is_https(), httponly=True, samesite="Lax"
     )
 
 
 def delete_cookie(response: Response, name: str) -> None:
     """Tell the browser to delete a cookie."""
-    response.delete_cookie(
-        cookie_name(name), path="/", secure=is_https(), httponly=True, samesite="Lax"
-    )
+    response.delete_cookie(cookie_name(name), secure=is_https(), httponly=True, samesite="Lax")
 
 
-def new_visitor_token() -> str:
-    """Return a value for the visitor cookie, which ties a sign-in form to one browser."""
-    return secrets.token_urlsafe(24)
+def get_visitor_token() -> str:
+    """Return the visitor cookie's value or a new one. It ties a sign-in form to one browser."""
+    return read_cookie(VISITOR_COOKIE) or secrets.token_urlsafe(24)
 
 
 def csrf_token(cookie: str) -> str:
@@ -65,9 +57,9 @@ def csrf_token(cookie: str) -> str:
     return hmac.new(cookie.encode(), b"csrf", hashlib.sha256).hexdigest()
 
 
-def find_theme(request: Request) -> str | None:
+def find_theme() -> str | None:
     """Return `light` or `dark`, or None to follow the operating system."""
-    theme = read_cookie(request, THEME_COOKIE)
+    theme = read_cookie(THEME_COOKIE)
     return theme if theme in THEMES else None
 
 

@@ -41,9 +41,7 @@ def save_form(
     The fields of `form` and their fingerprints are known to hold no secret.
     """
     savable = _SAVABLE_FIELDS.union(form.list_names() if form else ())
-    fields = [
-        (name, value) for name, values in request.form.lists() if name != "csrf" for value in values
-    ]
+    fields = [(name, value) for name, value in request.form.items(multi=True) if name != "csrf"]
     if any(name.removeprefix(FINGERPRINT_PREFIX) not in savable for name, _ in fields):
         return None
     return save_draft(session, owner, Draft(request.path, referring_page(), tuple(fields)))
@@ -64,12 +62,8 @@ def save_interrupted_bulk_form(session: Session, member: Member) -> str | None:
     """
     if request.path not in map(url_for, BULK_FORMS.values()):
         return None
-    fields = [
-        (name, value)
-        for name, values in request.values.lists()
-        if name in _BULK_FIELDS or name in SELECTION_FIELDS
-        for value in values
-    ]
+    names = _BULK_FIELDS | SELECTION_FIELDS
+    fields = [(name, value) for name, value in request.values.items(multi=True) if name in names]
     draft_id = save_draft(session, member, Draft(_BULK_DRAFT, None, tuple(fields)))
     return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 

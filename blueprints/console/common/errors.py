@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
 
 from flask import Flask, make_response, redirect, render_template, request
 from werkzeug import Response
@@ -16,6 +15,7 @@ from blueprints.console.common.cookies import SESSION_COOKIE, find_theme, read_c
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.common.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
 from blueprints.console.common.layout import NAV_ITEMS
+from blueprints.console.common.responses import ErrorPage
 from blueprints.console.login.sudo import sudo_url
 from restante import errors
 from restante.permissions.roles import PermissionDenied, SudoRequired
@@ -25,64 +25,55 @@ from restante_server.extensions import app_state, htmx
 API_PREFIXES = ("/api/", "/oauth/", "/.well-known/", "/health/", "/metrics")
 
 
-@dataclass(frozen=True, slots=True)
-class _ErrorPage:
-    """The status code, heading and text of an error page."""
-
-    status: int
-    title: str
-    text: str
-
-
-_NOT_FOUND = _ErrorPage(
+_NOT_FOUND = ErrorPage(
     404, "Page not found", "This page does not exist, or you do not have access to it."
 )
-_BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
-    SignedOut: _ErrorPage(403, "You are signed out", "Nothing was changed. Sign in and try again."),
-    CsrfFailed: _ErrorPage(
+_BY_EXCEPTION: dict[type[Exception], ErrorPage] = {
+    SignedOut: ErrorPage(403, "You are signed out", "Nothing was changed. Sign in and try again."),
+    CsrfFailed: ErrorPage(
         403,
         "Form could not be verified",
         "The form has expired or came from another site. Nothing was changed. "
         "Reload the page and try again.",
     ),
-    PermissionDenied: _ErrorPage(403, "Permission denied", "Nothing was changed."),
+    PermissionDenied: ErrorPage(403, "Permission denied", "Nothing was changed."),
     errors.NotFound: _NOT_FOUND,
     # A page token is part of the URL, so an invalid one is a URL that does not exist.
     errors.PageTokenInvalid: _NOT_FOUND,
-    WrongHost: _ErrorPage(
+    WrongHost: ErrorPage(
         421, "Wrong host name", "The console is available only at the following URL."
     ),
-    errors.IdempotencyInFlight: _ErrorPage(
+    errors.IdempotencyInFlight: ErrorPage(
         409,
         "Form already submitted",
         "Your first submission is still being processed. Go back and reload to see the result.",
     ),
-    errors.IdempotencyKeyReused: _ErrorPage(
+    errors.IdempotencyKeyReused: ErrorPage(
         422,
         "Form already submitted",
         "You already submitted this form with different values. The new values were not saved. "
         "Reload the page and try again.",
     ),
-    errors.RateLimited: _ErrorPage(
+    errors.RateLimited: ErrorPage(
         429, "Too many attempts", "Nothing was changed. Wait a minute, then try again."
     ),
-    errors.Overloaded: _ErrorPage(
+    errors.Overloaded: ErrorPage(
         503, "Server is busy", "Nothing was changed. Try again in a moment."
     ),
 }
-_METHOD_NOT_ALLOWED = _ErrorPage(
+_METHOD_NOT_ALLOWED = ErrorPage(
     405, "Method not allowed", "This URL does not support the request method. Nothing was changed."
 )
-_SERVER_ERROR = _ErrorPage(
+_SERVER_ERROR = ErrorPage(
     500,
     "Server error",
     "An unexpected error occurred. Search the server log for the request ID.",
 )
 _BY_STATUS = {
-    400: _ErrorPage(400, "Bad request", "The server could not read the form. Nothing was changed."),
+    400: ErrorPage(400, "Bad request", "The server could not read the form. Nothing was changed."),
     404: _NOT_FOUND,
     405: _METHOD_NOT_ALLOWED,
-    413: _ErrorPage(413, "Form too large", "The form exceeds the size limit. Nothing was changed."),
+    413: ErrorPage(413, "Form too large", "The form exceeds the size limit. Nothing was changed."),
 }
 
 
@@ -92,7 +83,7 @@ def register_routing_errors(app: Flask) -> None:
     def handle(error: HTTPException) -> Response:
         accepted = request.accept_mimetypes
         html, json = accepted.quality("text/html"), accepted.quality("application/json")
-        signed_in = read_cookie(request, SESSION_COOKIE) is not None and html == json
+        signed_in = read_cookie(SESSION_COOKIE) is not None and html == json
         if request.path.startswith(API_PREFIXES) or not (html > json or signed_in):
             return problems.handle_http_exception(error)
         return responses.add_security_headers(render_error(error))
@@ -114,26 +105,21 @@ def render_error(error: Exception) -> Response:
     if htmx and request.method == "POST":
         message = f"{page.title}. {text} Request ID: {request_id(request)}"
         return responses.render_form_error(message, page.status)
-    home = app_state().settings.public_url if isinstance(error, WrongHost) else None
-    back = error.back_url if isinstance(error, InvalidInput) else None
-    sign_in = responses.sign_in_url() if isinstance(error, SignedOut) else None
-    suggest = page is _NOT_FOUND and read_cookie(request, SESSION_COOKIE) is not None
+    suggest = page is _NOT_FOUND and read_cookie(SESSION_COOKIE) is not None
     sections = [item for item in NAV_ITEMS if suggest and request.path.startswith(f"{item.path}/")]
-    response = make_response(
-        render_template(
-            "console/error.html",
-            request_id=request_id(request),
-            theme=find_theme(request),
-            title=page.title,
-            text=text,
-            public_url=home,
-            back_url=back,
-            sign_in_url=sign_in,
-            list_page=sections[0] if sections else None,
-            page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
-        ),
-        page.status,
+    html = render_template(
+        "console/error.html",
+        request_id=request_id(request),
+        theme=find_theme(),
+        title=page.title,
+        text=text,
+        public_url=app_state().settings.public_url if isinstance(error, WrongHost) else None,
+        back_url=error.back_url if isinstance(error, InvalidInput) else None,
+        sign_in_url=responses.sign_in_url() if isinstance(error, SignedOut) else None,
+        list_page=sections[0] if sections else None,
+        page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
     )
+    response = make_response(html, page.status)
     if isinstance(error, errors.RateLimited):
         response.headers["Retry-After"] = str(error.retry_after_seconds)
     elif page.status == 503:
@@ -143,11 +129,11 @@ def render_error(error: Exception) -> Response:
     return response
 
 
-def _choose_error_page(error: Exception) -> _ErrorPage:
+def _choose_error_page(error: Exception) -> ErrorPage:
     if isinstance(error, InvalidInput):
-        return _ErrorPage(422, error.title, error.detail)
+        return ErrorPage(422, error.title, error.detail)
     if isinstance(error, errors.LimitReached):
-        return _ErrorPage(409, "Limit reached", error.detail)
+        return ErrorPage(409, "Limit reached", error.detail)
     if isinstance(error, HTTPException):
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
     if is_database_refusal(error):

@@ -13,6 +13,7 @@ from typing import TypeVar
 from flask import request
 from sqlalchemy.orm import Session
 
+from blueprints.api_common.fields import Paging
 from blueprints.console.common.filters import full_stop
 from blueprints.console.common.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
@@ -124,12 +125,8 @@ def previous_result(session: Session) -> bytes | None:
 
 def _hash_form() -> str:
     """Hash the form's fields, except the key and the CSRF token, which differs between sessions."""
-    fields = sorted(
-        (name, text)
-        for name, texts in request.form.lists()
-        if name not in (FORM_KEY_FIELD, "csrf")
-        for text in texts
-    )
+    ignored = (FORM_KEY_FIELD, "csrf")
+    fields = sorted(item for item in request.form.items(multi=True) if item[0] not in ignored)
     encoded = repr(fields).encode("utf-8", "surrogatepass")
     return hashlib.sha256(encoded).hexdigest()
 
@@ -153,6 +150,11 @@ def check_reason(max_length: int = MAX_REASON_LENGTH) -> str | None:
     if 0 < len(read_reason()) <= max_length:
         return None
     return f"Enter a reason of 1 to {max_length:,} characters."
+
+
+def paging(limit: int) -> Paging:
+    """Return the arguments that select the page which the query string names."""
+    return Paging(limit=limit, token=request.args.get("page"))
 
 
 def read_state_filter(states: Iterable[_State]) -> _State | None:

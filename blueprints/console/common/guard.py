@@ -214,7 +214,7 @@ def _run_request(
 ) -> ResponseReturnValue | None:
     """Check the host and the CSRF token, then load the user and run the view in one transaction."""
     check_host()
-    token = read_cookie(request, SESSION_COOKIE)
+    token = read_cookie(SESSION_COOKIE)
     admit_remembered(f"session {token}")
     csrf_ok = _passes_csrf_check(token, max_bytes)
     if token is None:
@@ -257,7 +257,7 @@ def _save_sudo_form(session: Session) -> str | None:
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
     session = db.session()
-    member = find_timed_out_member(session, read_cookie(request, SESSION_COOKIE) or "")
+    member = find_timed_out_member(session, read_cookie(SESSION_COOKIE) or "")
     next_url = None if member is None else _save_interrupted_form(session, member)
     return _redirect_to_sign_in(next_url)
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from flask import Blueprint, g, request, url_for
+from flask import Blueprint, g, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -118,7 +118,7 @@ def build_template_context() -> dict[str, Any]:
     """Return the variables of every console template. A view's own variables take precedence."""
     context: dict[str, Any] = {
         "request_id": request_id(request),
-        "theme": find_theme(request),
+        "theme": find_theme(),
         "error": None,
         "field": None,
         "errors": {},
@@ -129,7 +129,7 @@ def build_template_context() -> dict[str, Any]:
     return {
         **context,
         **(_load_layout(db.session()) if db.session().in_transaction() else {}),
-        "csrf": csrf_token(read_cookie(request, SESSION_COOKIE) or ""),
+        "csrf": csrf_token(read_cookie(SESSION_COOKIE) or ""),
         "form_key": new_form_key(),
         "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],
         "section": _SECTIONS.get(name, name),
@@ -176,16 +176,14 @@ def load_badges(session: Session) -> dict[str, Any]:
     quarantined = count_quarantined(session, admin)
     can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
+    questions = count_open(session, current_user.member)
+    unroutable = count_unroutable(session, admin)
     return {
         "badges": {
             "quarantine": Badge(quarantined, COUNT_CAP, "event" if quarantined == 1 else "events"),
-            "questions": Badge(
-                count_open(session, current_user.member), QUESTION_COUNT_CAP, "open"
-            ),
+            "questions": Badge(questions, QUESTION_COUNT_CAP, "open"),
             "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "pending approval"),
-            "assignments": Badge(
-                count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "unroutable"
-            ),
+            "assignments": Badge(unroutable, UNROUTABLE_COUNT_CAP, "unroutable"),
         },
         "quarantined_count": min(quarantined, COUNT_CAP),
         "quarantined_capped": quarantined > COUNT_CAP,
@@ -197,7 +195,8 @@ def load_badges(session: Session) -> dict[str, Any]:
 @login_required
 def set_theme(session: Session) -> Response:
     """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
-    response = Response(status=204) if htmx else responses.redirect_back()
+    back = responses.safe_next_url(request.form.get("next"), max_length=responses.MAX_URL_LENGTH)
+    response = Response(status=204) if htmx else redirect(back or responses.home_url(), 303)
     theme = request.form.get("theme", "")
     if theme in THEMES:
         set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)

@@ -48,7 +48,7 @@ def create_secret_once(session: Session, url: str, create: Callable[[], str | No
 
 def take_secret(session: Session) -> str | None:
     """Return the secret that was just created for this page, and make the browser forget it."""
-    token = read_cookie(request, SECRET_COOKIE, max_length=_MAX_COOKIE_LENGTH)
+    token = read_cookie(SECRET_COOKIE, max_length=_MAX_COOKIE_LENGTH)
     if token is None or "new" not in request.args or is_background_request():
         return None
     secret = unseal(session, token, purpose=f"secret {request.path}")

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
 
 import flask_htmx
-from flask import current_app, make_response, redirect, render_template, request, url_for
+from flask import current_app, make_response, render_template, request, url_for
 from werkzeug import Response
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
@@ -46,9 +47,21 @@ _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
 
 
+@dataclass(frozen=True, slots=True)
+class ErrorPage:
+    """The status code, heading and text of an error page."""
+
+    status: int
+    title: str
+    text: str
+
+
 def render_form(template: str, error: FormError | None = None, **context: Any) -> Response:
-    """Render a page that has a form, with the messages and the status code of `error`."""
-    error = error or FormError(status=200)
+    """Render a page that has a form, with the messages and the status code of `error`.
+
+    The error defaults to that of the `EditForm` in the variable `form`.
+    """
+    error = error or getattr(context.get("form"), "error", None) or FormError(status=200)
     page = render_template(
         template, error=error.message, field=error.field, errors=error.errors or {}, **context
     )
@@ -120,12 +133,6 @@ def add_hsts(response: Response) -> Response:
     if cookies.is_https():
         response.headers["Strict-Transport-Security"] = "max-age=31536000"
     return response
-
-
-def redirect_back() -> Response:
-    """Redirect to the page that the submitted form names, or else to the home page."""
-    next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
-    return redirect(next_url or home_url(), 303)
 
 
 def home_url() -> str:
@@ -200,5 +207,5 @@ def sign_in_url(next_url: str | None = None) -> str:
 def url_after_sign_in() -> str:
     """Return the URL that the browser asked for before it had to sign in."""
     # All tabs share the cookie, so a form's own field wins, even if it is empty.
-    url = request.form.get(NEXT_FIELD, cookies.read_cookie(request, cookies.NEXT_COOKIE))
+    url = request.form.get(NEXT_FIELD, cookies.read_cookie(cookies.NEXT_COOKIE))
     return safe_next_url(url) or home_url()

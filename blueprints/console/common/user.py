@@ -88,7 +88,7 @@ def reload_user(*, extend_session: bool) -> None:
         extend_session: Count the request as activity, which postpones the idle timeout.
 
     """
-    token = read_cookie(request, SESSION_COOKIE)
+    token = read_cookie(SESSION_COOKIE)
     login = resume_session(db.session(), token, extend=extend_session)
     if login is None:
         flask_login.logout_user()  # An earlier attempt at the transaction may have found the row.

@@ -40,19 +40,13 @@ def index(session: Session) -> ResponseReturnValue:
     agent_id = (
         (find_agent_id_by_name(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
     )
-    assignments, token = list_assignments(
-        session,
-        admin,
-        limit=PAGE_SIZE,
-        token=args.get("page"),
-        state=state,
-        agent_id=agent_id,
+    page = list_assignments(
+        session, admin, state=state, agent_id=agent_id, **forms.paging(PAGE_SIZE)
     )
-    parties = [name for item in assignments for name in (item.agent_public_id, item.created_by)]
+    parties = [name for item in page.items for name in (item.agent_public_id, item.created_by)]
     return render_template(
         "console/coordination/assignments.html",
-        assignments=assignments,
-        page_token=token,
+        page=page,
         selected_state=state,
         agent=agent,
         states=STATE_ORDER,
@@ -90,13 +84,11 @@ def _render_assignment(
     details = read_assignment(session, admin, decode_id(Prefix.ASSIGNMENT, assignment_id))
     assignment = details.assignment
     considered = [c["agent_id"] for decision in details.decisions for c in decision["candidates"]]
-    parties = [
-        assignment.agent_public_id,
-        assignment.created_by,
-        *considered,
-        *(e.agent_id for e in details.events),
-    ]
+    agent_id = assignment.agent_public_id
+    parties = [agent_id, assignment.created_by, *considered, *(e.agent_id for e in details.events)]
     unread = bool(details.events) and details.events[-1].status is Status.PENDING
+    waits_forever = unread and assignment.unread_ms is None
+    raw_id = decode_id(Prefix.AGENT, agent_id or "")
     return render_form(
         "console/coordination/assignment.html",
         error=error,
@@ -104,16 +96,7 @@ def _render_assignment(
         decisions=details.decisions,
         events=details.events,
         names=load_names(session, parties),
-        outage=read_inbox(session, current_user.admin, assignment.agent_public_id).outage
-        if assignment.agent_public_id
-        else None,
-        stuck=unread
-        and assignment.unread_ms is None
-        and _is_offline(session, assignment.agent_public_id),
+        outage=read_inbox(session, admin, agent_id).outage if agent_id else None,
+        stuck=waits_forever and raw_id and get_presence(session, raw_id)["mode"] == "away",
         may_cancel=current_user.can(Permission.EVENTS_CANCEL) and assignment.state in OPEN_STATES,
     )
-
-
-def _is_offline(session: Session, agent_id: str | None) -> bool:
-    raw_id = decode_id(Prefix.AGENT, agent_id or "")
-    return raw_id is not None and get_presence(session, raw_id)["mode"] == "away"

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, render_template, request
+from flask import Blueprint, render_template
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
+from blueprints.console.common.forms import paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.user import current_user
@@ -21,11 +22,9 @@ ROOMS_PER_PAGE = 25
 @permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List rooms, newest first."""
-    admin = current_user.admin
-    rooms, token = list_rooms(session, admin, limit=ROOMS_PER_PAGE, token=request.args.get("page"))
+    page = list_rooms(session, current_user.admin, **paging(ROOMS_PER_PAGE))
     return render_template(
         "console/coordination/rooms.html",
-        rooms=rooms,
-        page_token=token,
-        names=load_names(session, [item.room.created_by for item in rooms]),
+        page=page,
+        names=load_names(session, [item.room.created_by for item in page.items]),
     )

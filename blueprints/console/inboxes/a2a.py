@@ -42,16 +42,13 @@ def show(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.AGENTS_WRITE)
 def turn_on(session: Session, agent_id: str) -> Response:
     """Publish the agent's card and accept A2A requests for it."""
-    return _set_a2a(session, agent_id, on=True)
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": True})
+    return redirect(url_for(".show", agent_id=agent.public_id), 303)
 
 
 @blueprint.post("/inboxes/<agent_id>/a2a/off")
 @permission_required(Permission.AGENTS_WRITE)
 def turn_off(session: Session, agent_id: str) -> Response:
     """Make the agent's card and A2A endpoint return 404. Its events stay in the inbox."""
-    return _set_a2a(session, agent_id, on=False)
-
-
-def _set_a2a(session: Session, agent_id: str, *, on: bool) -> Response:
-    agent = change_agent(session, current_user.admin, agent_id, {"a2a": on})
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": False})
     return redirect(url_for(".show", agent_id=agent.public_id), 303)

@@ -9,7 +9,7 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, check_reason, read_reason
+from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
@@ -73,6 +73,7 @@ TABS = (
 
 def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **context: Any) -> Response:
     """Render `agent_<tab>.html` with the agent's header and tabs. Unused tabs go under "More"."""
+    is_removed = inbox.agent.status is ClientStatus.REMOVED
     usage = {
         "a2a": inbox.agent.a2a,
         "memory": has_memory(session, inbox.agent.id),
@@ -86,10 +87,8 @@ def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **contex
         unused_tabs=[name for name, is_used in usage.items() if not is_used and name != tab],
         tabs=[item for item in TABS if current_user.can(item.permission)],
         count_cap=INBOX_COUNT_CAP,
-        may_erase=current_user.can(Permission.DATA_ERASE)
-        and inbox.agent.status is ClientStatus.REMOVED,
-        may_change=current_user.can(Permission.AGENTS_WRITE)
-        and inbox.agent.status is not ClientStatus.REMOVED,
+        may_erase=current_user.can(Permission.DATA_ERASE) and is_removed,
+        may_change=current_user.can(Permission.AGENTS_WRITE) and not is_removed,
         **context,
     )
 
@@ -109,9 +108,8 @@ def in_flight(session: Session, agent_id: str) -> Response:
         current_user.admin,
         inbox.agent,
         Status.CLAIMED,
-        limit=EVENTS_PER_PAGE,
-        token=request.args.get("page"),
         newest_first=False,
+        **paging(EVENTS_PER_PAGE),
     )
     return render_agent_page(
         session,
@@ -129,12 +127,9 @@ def in_flight(session: Session, agent_id: str) -> Response:
 def streams(session: Session, agent_id: str) -> Response:
     """List the agent's open streams."""
     inbox = load_inbox(session, agent_id)
+    found = list_streams(session, current_user.admin, inbox.agent)
     return render_agent_page(
-        session,
-        inbox,
-        "streams",
-        streams=list_streams(session, current_user.admin, inbox.agent),
-        max_streams=MAX_STREAMS_PER_AGENT,
+        session, inbox, "streams", streams=found, max_streams=MAX_STREAMS_PER_AGENT
     )
 
 
@@ -157,11 +152,7 @@ def history(session: Session, agent_id: str) -> Response:
     """List the audit entries about the agent, newest first."""
     inbox, admin = load_inbox(session, agent_id), current_user.admin
     page = list_entries(
-        session,
-        admin.tenant_id,
-        limit=ENTRIES_PER_PAGE,
-        token=request.args.get("page"),
-        target=inbox.agent.public_id,
+        session, admin.tenant_id, target=inbox.agent.public_id, **paging(ENTRIES_PER_PAGE)
     )
     return render_agent_page(
         session,

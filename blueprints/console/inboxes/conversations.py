@@ -88,12 +88,8 @@ def show_contents(session: Session) -> Response:
     """Redirect to the conversation with its contents. This is a POST because it writes an audit entry."""
     correlation_id = request.form.get("correlation_id", "")
     open_conversation(session, current_user.admin, correlation_id)
-    view = seal(
-        session,
-        "",
-        purpose=f"conversation {correlation_id}",
-        lifetime=timedelta(minutes=ACCESS_MINUTES),
-    )
+    lifetime = timedelta(minutes=ACCESS_MINUTES)
+    view = seal(session, "", purpose=f"conversation {correlation_id}", lifetime=lifetime)
     start = _parse_start(request.form.get("start", ""))
     return redirect(url_for(".show", correlation_id=correlation_id, start=start, view=view), 303)
 

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.forms import (
+    FormError,
+    field_errors,
+    paging,
+    previous_result,
+    save_result,
+)
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.user import current_user
@@ -43,14 +50,16 @@ def index(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
+    list_url = partial(url_for, ".index", agent_id=agent_id)
     if (created_id := previous_result(session)) is not None:
-        return _redirect_to_secret(session, agent_id, created_id.decode(), None)
+        return redirect(list_url(created=created_id.decode(), new="secret"), 303)
     try:
         credential, secret = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
     save_result(session, credential.public_id.encode())
-    return _redirect_to_secret(session, agent_id, credential.public_id, secret)
+    url = list_url(created=credential.public_id, new="secret")
+    return redirect_with_secret(session, url, secret)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
@@ -93,13 +102,6 @@ def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     return redirect(url_for(".index", agent_id=agent_id), 303)
 
 
-def _redirect_to_secret(
-    session: Session, agent_id: str, credential_id: str, secret: str | None
-) -> Response:
-    url = url_for(".index", agent_id=agent_id, created=credential_id, new="secret")
-    return redirect_with_secret(session, url, secret)
-
-
 def _parse_json_object(text: str) -> dict[str, Any] | None:
     """Parse a JSON object, or return None. Never echo the input, which might be a private key."""
     try:
@@ -114,12 +116,7 @@ def _render_list(
 ) -> Response:
     inbox = load_inbox(session, agent_id)
     page = credentials.list_credentials(
-        session,
-        current_user.admin,
-        AGENT,
-        agent_id,
-        limit=PAGE_SIZE,
-        token=request.args.get("page"),
+        session, current_user.admin, AGENT, agent_id, **paging(PAGE_SIZE)
     )
     return render_agent_page(
         session,

@@ -12,7 +12,7 @@ from werkzeug import Response
 
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.common.filters import term
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.json_format import with_redaction_labels
 from blueprints.console.common.lookups import load_names, load_slugs
@@ -86,10 +86,7 @@ def show_payloads() -> Response:
     admin, database, query = current_user.admin, app_state().database, PayloadQuery(text)
     results: PayloadResults | None = None
     if text:
-        token = request.args.get("page")
-        results = search_payloads(
-            database, admin, parsed.filter, query, limit=PAGE_SIZE, token=token
-        )
+        results = search_payloads(database, admin, parsed.filter, query, **paging(PAGE_SIZE))
         page, payloads = results.page, results.payloads
     else:
         page = run_transaction(lambda session: _list_events(session, parsed))
@@ -140,10 +137,7 @@ def _parse_filter(session: Session) -> ParsedFilter:
 def _list_events(session: Session, parsed: ParsedFilter) -> EventPage:
     if parsed.errors:
         return EventPage([])
-    token = request.args.get("page")
-    return list_tenant_events(
-        session, current_user.admin, parsed.filter, limit=PAGE_SIZE, token=token
-    )
+    return list_tenant_events(session, current_user.admin, parsed.filter, **paging(PAGE_SIZE))
 
 
 def _render(

@@ -227,7 +227,5 @@ def _render_event(
 def _find_assignment_id(event: EventDetail) -> str | None:
     """Return the id of the event's assignment, which is stored as its correlation id."""
     text: str | None = event.envelope["correlation_id"]
-    is_work = (
-        event.type == WORK_ASSIGNMENT and text and decode_id(Prefix.ASSIGNMENT, text) is not None
-    )
+    is_work = event.type == WORK_ASSIGNMENT and decode_id(Prefix.ASSIGNMENT, text or "")
     return text if is_work else None

@@ -13,7 +13,7 @@ from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.forms import INVALID_CHOICE, read_state_filter
+from blueprints.console.common.forms import INVALID_CHOICE, paging, read_state_filter
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
@@ -23,7 +23,7 @@ from restante.accounts.agents import pause_agent
 from restante.inbox.deliver_now import load_failed_claims
 from restante.inbox.runs import list_costs
 from restante.lifecycle import Status
-from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
@@ -58,7 +58,7 @@ def index(session: Session) -> ResponseReturnValue:
     query = parse_inbox_query(request.args)
     page: Page[inboxes.InboxOverview] = Page([])
     if not query.errors:
-        page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
+        page = query.load_page(session, **paging(INBOXES_PER_PAGE))
     return render_template(
         "console/inboxes/list.html",
         inboxes=page.items,
@@ -89,10 +89,9 @@ def show(session: Session, agent_id: str) -> Response:
         admin,
         inbox.agent,
         state,
-        limit=EVENTS_PER_PAGE,
-        token=request.args.get("page"),
         newest_first=order == "newest",
         only_delayed=retrying,
+        **paging(EVENTS_PER_PAGE),
     )
     waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
     event_ids = [row.event_id for row in rows]
@@ -119,16 +118,14 @@ def show(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.AGENTS_WRITE)
 def pause(session: Session, agent_id: str) -> Response:
     """Pause the agent. Its claims return nothing, but its inbox still receives events."""
-    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id).public_id)
+    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id))
 
 
 @blueprint.post("/inboxes/<agent_id>/resume")
 @permission_required(Permission.AGENTS_WRITE)
 def resume(session: Session, agent_id: str) -> Response:
     """Resume a paused agent."""
-    return _redirect_to_inbox(
-        pause_agent(session, current_user.admin, agent_id, paused=False).public_id
-    )
+    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id, paused=False))
 
 
 @blueprint.post("/inboxes/<agent_id>/disable")
@@ -136,7 +133,7 @@ def resume(session: Session, agent_id: str) -> Response:
 def disable(session: Session, agent_id: str) -> Response:
     """Disable the agent. Its tokens and streams end within a second, and its events are kept."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.DISABLED)
-    return _redirect_to_inbox(agent.public_id)
+    return _redirect_to_inbox(agent)
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")
@@ -144,11 +141,11 @@ def disable(session: Session, agent_id: str) -> Response:
 def enable(session: Session, agent_id: str) -> Response:
     """Enable a disabled agent."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.ACTIVE)
-    return _redirect_to_inbox(agent.public_id)
+    return _redirect_to_inbox(agent)
 
 
-def _redirect_to_inbox(public_id: str) -> Response:
-    return redirect(url_for(".show", agent_id=public_id, _anchor="actions"), 303)
+def _redirect_to_inbox(agent: Client) -> Response:
+    return redirect(url_for(".show", agent_id=agent.public_id, _anchor="actions"), 303)
 
 
 class Column(NamedTuple):

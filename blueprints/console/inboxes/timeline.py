@@ -181,12 +181,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
     kinds = {entry["kind"] for entry in event.timeline}
     if event.status is Status.EXPIRED and "expired" not in kinds:
         at = event.finished_at or event.expires_at
-        cause = (
-            "at the end of the retention period"
-            if event.expired_by_retention
-            else "at its deadline"
-        )
-        yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)
+        limit = "the end of the retention period" if event.expired_by_retention else "its deadline"
+        yield TimelineEntry(icon="expired", title=f"Expired at {limit}", at=at)
 
 
 def _build_question_entries(questions: Sequence[AskedQuestion]) -> Iterator[TimelineEntry]:

@@ -24,6 +24,7 @@ from blueprints.console.common.guard import check_host, permission_required
 from blueprints.console.common.user import current_user, is_local_demo
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
 from blueprints.oauth import authorization_code
+from blueprints.oauth.authorization_code import InvalidAuthorizationRequest
 from restante.auth.oauth import login_clients
 from restante.auth.oauth.client_documents import fetch_client
 from restante.auth.oauth.consent import LoginRequest, approve_login, deny_login, offer_scopes
@@ -66,10 +67,8 @@ class _PendingLogin:
     request: LoginRequest
 
 
-@blueprint.errorhandler(authorization_code.InvalidAuthorizationRequest)
-def _render_invalid_request(
-    error: authorization_code.InvalidAuthorizationRequest,
-) -> ResponseReturnValue:
+@blueprint.errorhandler(InvalidAuthorizationRequest)
+def _render_invalid_request(error: InvalidAuthorizationRequest) -> ResponseReturnValue:
     url = error.response_url
     html = render_template(
         "console/login/consent_error.html",
@@ -87,7 +86,7 @@ def authorize() -> ResponseReturnValue:
     check_host()
     query = urlencode(list(request.args.items(multi=True)))
     if len(query) > MAX_QUERY_LENGTH:
-        raise authorization_code.InvalidAuthorizationRequest(
+        raise InvalidAuthorizationRequest(
             f"The query string is longer than {MAX_QUERY_LENGTH:,} characters."
         )
     sign_in = app_state().database.run(_find_sign_in_url)
@@ -104,10 +103,8 @@ def _find_sign_in_url(session: Session) -> str | None:
     """Return where the visitor must authenticate first, or None. Reject a hopeless request early."""
     if not login_clients.find_document_host(_get_single(request.args, "client_id")):
         _require_client(session, request.args)
-    token, resume_url = (
-        cookies.read_cookie(request, cookies.SESSION_COOKIE),
-        url_for("console.consent.resume"),
-    )
+    token = cookies.read_cookie(cookies.SESSION_COOKIE)
+    resume_url = url_for("console.consent.resume")
     login = None if token is None else resume_session(session, token, extend=False)
     if login is None:
         return responses.sign_in_url(resume_url)
@@ -123,7 +120,7 @@ def _start() -> Response:
     client = _load_client(request.args)
     try:
         pending = _save_request(request.args, client)
-    except authorization_code.InvalidAuthorizationRequest as error:
+    except InvalidAuthorizationRequest as error:
         # Anyone can create an unverified client, so an automatic redirect to its URIs would be an
         # open redirect (RFC 9700, section 4.11.2). The error page links to the client instead.
         if error.response_url is None or not client.is_verified:
@@ -139,7 +136,7 @@ def resume() -> ResponseReturnValue:
 
     An error is never redirected from here, because the sign-in form's CSP would block that.
     """
-    query = cookies.read_cookie(request, cookies.AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
+    query = cookies.read_cookie(cookies.AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
     if query is None:
         return _render_expired()
     parameters = _parse_query(query)
@@ -183,13 +180,9 @@ def decide(session: Session, draft_id: str) -> ResponseReturnValue:
             return _render_consent(session, pending, error=error.detail)
     else:
         return _render_consent(session, pending)
-    client = pending.request.client
-    return redirect(
-        authorization_code.build_authorization_response(
-            session, pending.parameters, client, approval
-        ),
-        303,
-    )
+    parameters, client = pending.parameters, pending.request.client
+    url = authorization_code.build_authorization_response(session, parameters, client, approval)
+    return redirect(url, 303)
 
 
 def _load_client(parameters: Parameters) -> OAuthClient:
@@ -200,7 +193,7 @@ def _load_client(parameters: Parameters) -> OAuthClient:
     if login_clients.find_document_host(client_id):
         document = fetch_client(app_state().egress, client_id)
         if document is None:
-            raise authorization_code.InvalidAuthorizationRequest(_NO_DOCUMENT)
+            raise InvalidAuthorizationRequest(_NO_DOCUMENT)
 
     def load(session: Session) -> OAuthClient:
         if document is not None:
@@ -226,9 +219,8 @@ def _load_request(session: Session, draft_id: str) -> _PendingLogin | None:
         return None
     parameters = _parse_query(dict(draft.fields)["query"])
     client = _require_client(session, parameters)
-    return _PendingLogin(
-        draft_id, parameters, authorization_code.read_authorization_request(parameters, client)
-    )
+    login = authorization_code.read_authorization_request(parameters, client)
+    return _PendingLogin(draft_id, parameters, login)
 
 
 def _require_client(session: Session, parameters: Parameters) -> OAuthClient:
@@ -239,9 +231,9 @@ def _require_client(session: Session, parameters: Parameters) -> OAuthClient:
     """
     client = login_clients.find_login_client(session, _get_single(parameters, "client_id"))
     if client is None:
-        raise authorization_code.InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
+        raise InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
     if not allows_redirect(client, _get_single(parameters, "redirect_uri")):
-        raise authorization_code.InvalidAuthorizationRequest(_WRONG_REDIRECT)
+        raise InvalidAuthorizationRequest(_WRONG_REDIRECT)
     return client
 
 
@@ -270,10 +262,8 @@ def _render_consent(
         except NotFound:
             error = NO_AGENT
     if offer is None:
-        template, step = (
-            "console/login/consent_agent.html",
-            load_agent_picker(session, admin.tenant_id),
-        )
+        template = "console/login/consent_agent.html"
+        step = load_agent_picker(session, admin.tenant_id)
     else:
         selected = request.form.getlist("scope") if error else list(map(str, offer.suggested))
         scopes = list(map(describe_scope, offer.scopes))

@@ -7,8 +7,6 @@ provider may use many hosts.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from flask import Blueprint, redirect, request, url_for
 from werkzeug import Response
 from werkzeug.exceptions import MethodNotAllowed, NotFound
@@ -16,7 +14,12 @@ from werkzeug.exceptions import MethodNotAllowed, NotFound
 from blueprints.api_common.auth import public, requires
 from blueprints.console.common import cookies
 from blueprints.console.common.guard import check_host, check_public_request
-from blueprints.console.common.responses import render_for_visitor, url_after_sign_in, url_with_next
+from blueprints.console.common.responses import (
+    ErrorPage,
+    render_for_visitor,
+    url_after_sign_in,
+    url_with_next,
+)
 from blueprints.console.common.user import anonymous_origin
 from restante.members import oidc_users
 from restante.members.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
@@ -36,10 +39,9 @@ _START_AGAIN = "Try again, and complete the sign-in in this browser."
 def start() -> Response:
     """Redirect to the provider. With the field `another`, ask it to offer a different account."""
     flow = _require_provider()
-    visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE)
-    check_public_request(visitor)
+    check_public_request(cookies.read_cookie(cookies.VISITOR_COOKIE))
     another = bool(request.form.get("another"))
-    return redirect_to_provider(flow, visitor, next_url=url_after_sign_in(), another=another)
+    return redirect_to_provider(flow, next_url=url_after_sign_in(), another=another)
 
 
 @blueprint.get("/sign-in/oidc/return")
@@ -50,22 +52,15 @@ def callback() -> Response:
     check_host()
     if request.method == "HEAD":  # A HEAD request must not use up the authorization code.
         raise MethodNotAllowed(["GET"])
-    visit = _build_visit(cookies.read_cookie(request, cookies.VISITOR_COOKIE))
-    params = {name: request.args.getlist(name) for name in ("state", "code", "error", "iss")}
-    if any(len(values) > 1 for values in params.values()):  # RFC 6749, section 3.1
-        params = {}
-    state, code, error, issuer = (
-        next(iter(params.get(name, ())), None) for name in ("state", "code", "error", "iss")
-    )
+    visit = _build_visit(cookies.read_cookie(cookies.VISITOR_COOKIE))
+    params = [request.args.getlist(name) for name in ("state", "code", "error", "iss")]
+    is_valid = all(len(values) <= 1 for values in params)  # RFC 6749, section 3.1
+    state, code, error, issuer = (values[0] if values and is_valid else None for values in params)
     result = flow.finish(visit, AuthorizationResponse(state or "", code, error, issuer))
     if isinstance(result, oidc_users.LoginFailed):
         return _render_failure(result, flow)
-    response = redirect(
-        url_for("console.sign_in.choose_tenant")
-        if result.has_multiple_members
-        else result.return_path,
-        303,
-    )
+    chooser_url = url_for("console.sign_in.choose_tenant")
+    response = redirect(chooser_url if result.has_multiple_members else result.return_path, 303)
     cookies.set_cookie(response, cookies.SESSION_COOKIE, result.token)
     cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
     if not result.has_multiple_members:
@@ -74,15 +69,10 @@ def callback() -> Response:
 
 
 def redirect_to_provider(
-    flow: OidcFlow,
-    visitor: str | None,
-    *,
-    next_url: str,
-    another: bool = False,
-    reauthenticate: bool = False,
+    flow: OidcFlow, *, next_url: str, another: bool = False, reauthenticate: bool = False
 ) -> Response:
     """Return a page that redirects to the provider, or an error page if that is not possible."""
-    visitor = visitor or cookies.new_visitor_token()
+    visitor = cookies.get_visitor_token()
     release_permit()  # Another request may be waiting for the provider's metadata already.
     url = flow.start(
         _build_visit(visitor), return_path=next_url, switch_account=another, sudo=reauthenticate
@@ -98,7 +88,7 @@ def _render_failure(failure: oidc_users.LoginFailed, flow: OidcFlow) -> Response
     """Show why the sign-in failed, without revealing anything about tenants or other members."""
     page = _FAILURE_PAGES[failure.reason]
     is_about_account = failure.reason in _ACCOUNT_FAILURES
-    visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE) or cookies.new_visitor_token()
+    visitor = cookies.get_visitor_token()
     response = render_for_visitor(
         "console/login/oidc_error.html",
         page.status,
@@ -120,7 +110,7 @@ def _build_visit(visitor: str | None) -> BrowserRequest:
     return BrowserRequest(
         audit=anonymous_origin(),
         browser=visitor,
-        session_token=cookies.read_cookie(request, cookies.SESSION_COOKIE),
+        session_token=cookies.read_cookie(cookies.SESSION_COOKIE),
         user_agent=request.headers.get("User-Agent"),
     )
 
@@ -132,102 +122,93 @@ def _require_provider() -> OidcFlow:
     return flow
 
 
-@dataclass(frozen=True, slots=True)
-class FailurePage:
-    """The page that explains why a sign-in failed."""
-
-    status: int
-    title: str
-    text: str
-
-
 _ACCOUNT_FAILURES = (*oidc_users.UnknownUserReason, oidc_users.OidcFailure.REQUIRED_CLAIM)
 """The failures whose page shows the email address and offers to use another account."""
 
-_FAILURE_PAGES: dict[oidc_users.LoginFailureReason, FailurePage] = {
-    InvalidState.EXPIRED: FailurePage(
+_FAILURE_PAGES: dict[oidc_users.LoginFailureReason, ErrorPage] = {
+    InvalidState.EXPIRED: ErrorPage(
         400,
         "This sign-in request is no longer valid",
         f"The request is unknown, already used or more than 10 minutes old. {_START_AGAIN}",
     ),
-    InvalidState.OTHER_BROWSER: FailurePage(
+    InvalidState.OTHER_BROWSER: ErrorPage(
         400, "This sign-in was started in another browser", _START_AGAIN
     ),
-    oidc_users.UnknownUserReason.UNKNOWN: FailurePage(
+    oidc_users.UnknownUserReason.UNKNOWN: ErrorPage(
         403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite this email address."
     ),
-    oidc_users.UnknownUserReason.TAKEN: FailurePage(
+    oidc_users.UnknownUserReason.TAKEN: ErrorPage(
         403,
         _UNKNOWN_USER,
         "This email address is linked to a different account at the identity provider. Ask your "
         "server administrator to unlink that account by running restante member unbind.",
     ),
-    oidc_users.UnknownUserReason.NO_GROUP: FailurePage(
+    oidc_users.UnknownUserReason.NO_GROUP: ErrorPage(
         403,
         _UNKNOWN_USER,
         "You are not in a group that has access to Restante. Ask your identity provider's "
         "administrator to add you to such a group.",
     ),
-    oidc_users.UnknownUserReason.TOO_MANY_GROUPS: FailurePage(
+    oidc_users.UnknownUserReason.TOO_MANY_GROUPS: ErrorPage(
         403,
         "The identity provider did not send your groups",
         "You are in more groups than the identity provider can list. Ask your server administrator "
         "to check the server log.",
     ),
-    oidc_users.OidcFailure.REQUIRED_CLAIM: FailurePage(
+    oidc_users.OidcFailure.REQUIRED_CLAIM: ErrorPage(
         403,
         _UNKNOWN_USER,
         "This account is not allowed to use Restante. Sign in with your organization's account.",
     ),
-    oidc_users.UnknownUserReason.UNVERIFIED: FailurePage(
+    oidc_users.UnknownUserReason.UNVERIFIED: ErrorPage(
         403,
         "Your email address is not verified",
         "Verify your email address with the identity provider, then sign in again. If it is "
         "already verified, ask your server administrator to check the server log.",
     ),
-    oidc_users.UnknownUserReason.NO_EMAIL: FailurePage(
+    oidc_users.UnknownUserReason.NO_EMAIL: ErrorPage(
         403,
         "The identity provider did not send an email address",
         "Restante identifies members by email address. Ask your server administrator to check "
         "the identity provider's settings.",
     ),
-    oidc_users.UnknownUserReason.DISABLED: FailurePage(
+    oidc_users.UnknownUserReason.DISABLED: ErrorPage(
         403,
         "Your account is disabled",
         f"{_ASK_ADMIN} to enable it. If the whole tenant is suspended, ask your server administrator.",
     ),
-    oidc_users.OidcFailure.DENIED: FailurePage(
+    oidc_users.OidcFailure.DENIED: ErrorPage(
         403,
         "The identity provider denied the sign-in",
         "Try again, or ask your identity provider's administrator for access.",
     ),
-    oidc_users.OidcFailure.PROVIDER: FailurePage(
+    oidc_users.OidcFailure.PROVIDER: ErrorPage(
         502,
         "The identity provider is unavailable",
         "Try again in a moment. If the problem continues, ask your server administrator to check "
         "the server log and run restante doctor.",
     ),
-    oidc_users.OidcFailure.TOKEN: FailurePage(
+    oidc_users.OidcFailure.TOKEN: ErrorPage(
         400,
         "The identity provider's response is invalid",
         "Try again. If the problem continues, ask your server administrator to check the audit log.",
     ),
-    oidc_users.OidcFailure.SESSION_OVER: FailurePage(
+    oidc_users.OidcFailure.SESSION_OVER: ErrorPage(
         400, "Your session has expired", "Sign in again."
     ),
-    oidc_users.OidcFailure.OTHER_PERSON: FailurePage(
+    oidc_users.OidcFailure.OTHER_PERSON: ErrorPage(
         403,
         "You signed in with a different account",
         "Confirm your identity with the account that started this session. "
         "Nothing was changed, and you are still signed in.",
     ),
-    oidc_users.OidcFailure.NOT_REAUTHENTICATED: FailurePage(
+    oidc_users.OidcFailure.NOT_REAUTHENTICATED: ErrorPage(
         403,
         "Your identity was not confirmed",
         "The identity provider did not ask you to sign in again. Sign out of the identity "
         "provider and try again, or confirm with a sign-in link.",
     ),
-    oidc_users.OidcFailure.NO_AUTH_TIME: FailurePage(
+    oidc_users.OidcFailure.NO_AUTH_TIME: ErrorPage(
         403,
         "Your identity was not confirmed",
         "The identity provider did not say when you last signed in. Confirm with a sign-in link, "

@@ -42,7 +42,7 @@ def require_relying_party() -> RelyingParty:
 
 def read_response(cookie_name: str) -> PasskeyResponse:
     """Return the form's credential, with the cookie for which its challenge was issued."""
-    cookie = read_cookie(request, cookie_name) or ""
+    cookie = read_cookie(cookie_name) or ""
     return PasskeyResponse(request.form.get("credential", ""), cookie)
 
 

@@ -41,10 +41,8 @@ def new(session: Session) -> ResponseReturnValue:
 @login_required
 def start_registration(session: Session) -> Response:
     """Return the options with which the browser creates a passkey."""
-    party, cookie = (
-        passkey_forms.require_relying_party(),
-        read_cookie(request, SESSION_COOKIE) or "",
-    )
+    party = passkey_forms.require_relying_party()
+    cookie = read_cookie(SESSION_COOKIE) or ""
     if not current_user.in_sudo_mode:
         raise SudoRequired
     return jsonify(party.start_registration(session, current_user.member, cookie))

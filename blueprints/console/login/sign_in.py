@@ -14,7 +14,7 @@ from blueprints.console.common.cookies import (
     SESSION_COOKIE,
     VISITOR_COOKIE,
     delete_cookie,
-    new_visitor_token,
+    get_visitor_token,
     read_cookie,
     set_cookie,
 )
@@ -45,7 +45,7 @@ def index() -> Response:
 @requires(public("a challenge names no member and is not stored"))
 def start_passkey() -> Response:
     """Return the options with which the browser asks for any of its passkeys for this server."""
-    visitor = read_cookie(request, VISITOR_COOKIE)
+    visitor = read_cookie(VISITOR_COOKIE)
     check_public_request(visitor)
     party = passkey_forms.require_relying_party()
     options = run_transaction(lambda s: party.start_authentication(s, None, visitor or ""))
@@ -56,12 +56,10 @@ def start_passkey() -> Response:
 @requires(public("the passkey is the credential"))
 def create_with_passkey() -> Response:
     """Verify a passkey and start a session for its member."""
-    check_public_request(read_cookie(request, VISITOR_COOKIE))
-    party, response = (
-        passkey_forms.require_relying_party(),
-        passkey_forms.read_response(VISITOR_COOKIE),
-    )
-    origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
+    check_public_request(read_cookie(VISITOR_COOKIE))
+    party = passkey_forms.require_relying_party()
+    response = passkey_forms.read_response(VISITOR_COOKIE)
+    origin, old_token = anonymous_origin(), read_cookie(SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
     result = run_transaction(
         lambda s: party.sign_in(
@@ -75,12 +73,10 @@ def create_with_passkey() -> Response:
 
 def _render_options(*, status: int = 200, error: str | None = None) -> Response:
     state, visitor = app_state(), None
-    flow, next_url = (
-        state.oidc_flow,
-        responses.safe_next_url(request.values.get(responses.NEXT_FIELD)),
-    )
+    flow = state.oidc_flow
+    next_url = responses.safe_next_url(request.values.get(responses.NEXT_FIELD))
     if flow is not None or state.relying_party is not None:
-        visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
+        visitor = get_visitor_token()
     response = responses.render_for_visitor(
         "console/login/sign_in.html",
         status,
@@ -114,7 +110,7 @@ def confirm(secret: str) -> ResponseReturnValue:
         member = links.inspect_link(session, secret)
         if isinstance(member, links.LinkRejected):
             return _render_invalid_link(member)
-        visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
+        visitor = get_visitor_token()
         return responses.render_for_visitor(
             "console/login/link_confirm.html",
             member=member,
@@ -129,8 +125,8 @@ def confirm(secret: str) -> ResponseReturnValue:
 @requires(public("the link is the credential"))
 def create(secret: str) -> ResponseReturnValue:
     """Use the link and start a session. The session id is always new, to prevent session fixation."""
-    check_public_request(read_cookie(request, VISITOR_COOKIE))
-    origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
+    check_public_request(read_cookie(VISITOR_COOKIE))
+    origin, old_token = anonymous_origin(), read_cookie(SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
 
     def use_link(session: Session) -> ResponseReturnValue:
@@ -139,14 +135,11 @@ def create(secret: str) -> ResponseReturnValue:
         )
         if isinstance(token, links.LinkRejected):
             return _render_invalid_link(token)
-        login, next_url = (
-            resume_session(session, token, extend=False),
-            responses.url_after_sign_in(),
-        )
-        return _enter(
-            token,
-            passkey_forms.url_after_link(session, login, next_url) if login else next_url,
-        )
+        login = resume_session(session, token, extend=False)
+        next_url = responses.url_after_sign_in()
+        if login:
+            next_url = passkey_forms.url_after_link(session, login, next_url)
+        return _enter(token, next_url)
 
     return run_transaction(use_link)
 
@@ -155,7 +148,7 @@ def create(secret: str) -> ResponseReturnValue:
 @login_required
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
-    end_session(session, read_cookie(request, SESSION_COOKIE) or "", audit=current_user.origin)
+    end_session(session, read_cookie(SESSION_COOKIE) or "", audit=current_user.origin)
     response = redirect(url_for(".signed_out"), 303)
     response.headers["Clear-Site-Data"] = '"cache"'
     delete_cookie(response, SESSION_COOKIE)
@@ -178,9 +171,9 @@ def signed_out() -> ResponseReturnValue:
 def _render_invalid_link(failure: links.LinkRejected) -> ResponseReturnValue:
     if failure.reason is links.LinkRejectionReason.NEEDS_PROVIDER:
         return redirect(url_for(".index"), 303)
-    if failure.reason is links.LinkRejectionReason.DISABLED:
-        return render_template("console/login/link_error.html", reason=failure.reason), 403
     html = render_template("console/login/link_error.html", reason=failure.reason)
+    if failure.reason is links.LinkRejectionReason.DISABLED:
+        return html, 403
     return html, 410 if failure.reason in _GONE else 404
 
 

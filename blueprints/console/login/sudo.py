@@ -9,12 +9,7 @@ from werkzeug import Response
 
 from blueprints.api_common.auth import requires, signed_in
 from blueprints.console.common import responses
-from blueprints.console.common.cookies import (
-    SESSION_COOKIE,
-    VISITOR_COOKIE,
-    read_cookie,
-    set_cookie,
-)
+from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie, set_cookie
 from blueprints.console.common.guard import check_public_request, find_sudo_form, login_required
 from blueprints.console.common.user import current_user
 from blueprints.console.login.oidc import redirect_to_provider
@@ -58,9 +53,8 @@ def new(session: Session) -> ResponseReturnValue:
         and not current_user.is_from_device_link
         and responses.NEXT_FIELD in request.args
     ):
-        return redirect(
-            _next_url(), 303
-        )  # For example, the member has just signed in on this page.
+        # For example, the member has just signed in on this page.
+        return redirect(_next_url(), 303)
     return _render_form(session, method)
 
 
@@ -79,7 +73,7 @@ def create(session: Session) -> ResponseReturnValue:
 @login_required
 def start_passkey(session: Session) -> Response:
     """Return the options with which the browser asks for one of the member's passkeys."""
-    party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""
+    party, cookie = require_relying_party(), read_cookie(SESSION_COOKIE) or ""
     return jsonify(party.start_authentication(session, current_user.member, cookie))
 
 
@@ -99,12 +93,11 @@ def create_with_passkey(session: Session) -> ResponseReturnValue:
 @requires(signed_in())
 def start_oidc() -> Response:
     """Send the browser to the identity provider, and ask the provider to authenticate it again."""
-    flow, token = app_state().oidc_flow, read_cookie(request, SESSION_COOKIE)
+    flow, token = app_state().oidc_flow, read_cookie(SESSION_COOKIE)
     check_public_request(token)
     if flow is None or token is None:
         return redirect(url_for(".new"), 303)
-    visitor = read_cookie(request, VISITOR_COOKIE)
-    return redirect_to_provider(flow, visitor, next_url=_next_url(), reauthenticate=True)
+    return redirect_to_provider(flow, next_url=_next_url(), reauthenticate=True)
 
 
 @blueprint.get("/sign-in/again/kept/<draft_id>")

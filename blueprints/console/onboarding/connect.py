@@ -72,23 +72,18 @@ def _render_tab(
             secret=secret,
         )
     )
-    client = request.values.get("client")
+    client, new = request.values.get("client"), request.args.get("new")
     return render_agent_page(
         session,
         inbox,
         "connect",
         error=error,
-        poll_url=url_for(
-            "console.connect.show",
-            agent_id=agent.public_id,
-            project=project,
-            new=request.args.get("new"),
-        ),
+        poll_url=url_for(".show", agent_id=agent.public_id, project=project, new=new),
         guides=guides,
         selected=next((guide for guide in guides if guide.name == client), guides[0]),
         projects=projects,
         project=project,
         has_secret=secret is not None,
-        is_new=request.args.get("new") == "agent",
+        is_new=new == "agent",
         allows_mcp=AgentProtocol.MCP in load_protocols(session, tenant_id),
     )

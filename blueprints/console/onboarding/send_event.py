@@ -168,7 +168,6 @@ def _render_form(session: Session, form: EventForm) -> Response:
     return render_form(
         "console/onboarding/send_event.html",
         form=form,
-        error=form.error,
         agents=agents,
         agent=agent,
         can_claim=bool(claimable),

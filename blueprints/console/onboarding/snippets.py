@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 SECRET_PLACEHOLDER = "YOUR_CLIENT_SECRET"
 
@@ -149,35 +149,22 @@ def build_guides(details: ConnectionDetails) -> list[Guide]:
         Step("Save this as agent.mjs", _JAVASCRIPT_AGENT, kind="agent.mjs"),
         Step("Run the agent", "node agent.mjs"),
     )
+    curl = _build_curl_steps(must_sign=details.must_sign)
+    listen_as_agent = replace(listen, code=_format_command(details, "listen --print"))
+    device = (_build_login_step(details), listen_as_agent)
     writing = "how-to/write-an-agent"
     return [
         Guide("cli", "CLI", "reference/cli", (_INSTALL_PYTHON, environment, listen)),
         Guide("python", "Python", writing, (_INSTALL_PYTHON, environment, *python)),
         Guide("javascript", "JavaScript", writing, (_INSTALL_JAVASCRIPT, environment, *javascript)),
-        _build_harness_guide(
-            details, "claude", "Claude Code", "how-to/connect-claude-code-or-codex"
-        ),
-        _build_harness_guide(details, "codex", "Codex", "how-to/connect-claude-code-or-codex"),
-        Guide(
-            "curl",
-            "curl",
-            "get-started/first-event-with-curl",
-            (environment, *_build_curl_steps(must_sign=details.must_sign)),
-        ),
-        Guide(
-            "device",
-            "Device login",
-            "reference/cli",
-            (
-                _INSTALL_PYTHON,
-                _build_login_step(details),
-                Step(listen.title, _format_command(details, "listen --print"), _LISTEN_NOTE),
-            ),
-        ),
+        _build_harness_guide(details, "claude", "Claude Code"),
+        _build_harness_guide(details, "codex", "Codex"),
+        Guide("curl", "curl", "get-started/first-event-with-curl", (environment, *curl)),
+        Guide("device", "Device login", "reference/cli", (_INSTALL_PYTHON, *device)),
     ]
 
 
-def _build_harness_guide(details: ConnectionDetails, name: str, title: str, docs: str) -> Guide:
+def _build_harness_guide(details: ConnectionDetails, name: str, title: str) -> Guide:
     connect = Step(
         f"Add the inbox to {title}",
         _format_command(details, f"connect {name} --write"),
@@ -190,7 +177,7 @@ def _build_harness_guide(details: ConnectionDetails, name: str, title: str, docs
         + "Anyone who can publish to this agent can put text in front of the model.",
     )
     steps = (_INSTALL_PYTHON, _build_login_step(details), connect, start)
-    return Guide(name, title, docs, steps)
+    return Guide(name, title, "how-to/connect-claude-code-or-codex", steps)
 
 
 def _build_login_step(details: ConnectionDetails) -> Step:

@@ -74,13 +74,6 @@ class QuarantineFilter:
     counted_at: datetime | None = None
 
     @property
-    def is_explicit(self) -> bool:
-        """Whether the request selects single events, sets a filter or asks for all events."""
-        return bool(self.events) or any(
-            name in self.fields for name in (*_FILTER_LABELS, ALL_FIELD)
-        )
-
-    @property
     def target(self) -> Any:
         """The selected event ids, or else the filter, as a bulk job takes them."""
         if self.events:
@@ -90,8 +83,8 @@ class QuarantineFilter:
     def query(self, **overrides: str) -> str:
         """Return the selection as a query string. An empty override removes its field."""
         fields = {name: text for name, text in {**self.fields, **overrides}.items() if text}
-        pairs = [*fields.items(), *(("event", event) for event in self.events)]
-        return f"?{urlencode(pairs)}" if pairs else ""
+        query = urlencode({**fields, "event": self.events}, doseq=True)
+        return f"?{query}" if query else ""
 
     def chips(self) -> list[tuple[str, str, str]]:
         """Return (label, value, query string without this field) for each field that is set."""
@@ -136,7 +129,7 @@ def parse_selection(session: Session, args: MultiDict[str, str]) -> QuarantineFi
     _raise_if_invalid(selection.errors)
     if selection.events and any(name in selection.fields for name in _FILTER_LABELS):
         _raise_if_invalid({"event": "Provide either event IDs or a filter, not both"})
-    if not selection.is_explicit:
+    if not selection.events and selection.fields.keys().isdisjoint({*_FILTER_LABELS, ALL_FIELD}):
         detail = (
             "Select a cause or individual events. To select every quarantined event, add ?all=yes "
             "to the URL. Nothing was changed."

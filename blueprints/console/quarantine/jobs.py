@@ -7,7 +7,7 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import create_once
+from blueprints.console.common.forms import create_once, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.user import current_user
@@ -27,13 +27,11 @@ PAGE_SIZE = 25
 @permission_required(Permission.QUARANTINE_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List bulk jobs, newest first."""
-    admin = current_user.admin
-    page, token = jobs.list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
+    page = jobs.list_jobs(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template(
         "console/quarantine/jobs.html",
-        jobs=page,
-        page_token=token,
-        names=load_names(session, [job.actor_id for job in page]),
+        page=page,
+        names=load_names(session, [job.actor_id for job in page.items]),
     )
 
 

@@ -12,13 +12,13 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
-from blueprints.console.common.forms import InvalidInput, join_errors
+from blueprints.console.common.forms import InvalidInput, join_errors, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
-from restante.bulk.progress import list_job_progress
+from restante.bulk.progress import JobProgress, list_job_progress
 from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
@@ -82,6 +82,12 @@ def show_sample(session: Session, signature: str) -> ResponseReturnValue:
     return _render_events(session, cause=signature)
 
 
+def list_unfinished_jobs(session: Session, target: Any) -> list[JobProgress]:
+    """Return the running jobs that have yet to process events of a selection's `target`."""
+    running = list_job_progress(session, current_user.admin, target)
+    return [progress for progress in running if progress.remaining_count]
+
+
 def list_causes(session: Session, filters: FailureFilter) -> list[causes.FailureCause]:
     """Return the causes to show. That of a failed harness has the provider's message."""
     admin = current_user.admin
@@ -121,26 +127,15 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
     selection = parse_filter(session, args)
     if cause is not None:
         if selection.errors:
-            raise InvalidInput(
-                join_errors(selection.errors),
-                back_url=url_for("console.quarantine.show_cause", signature=cause),
-            )
+            back_url = url_for(".show_cause", signature=cause)
+            raise InvalidInput(join_errors(selection.errors), back_url=back_url)
         groups = list_causes(session, selection.filter)
         if not groups:  # A resolved cause looks the same as an unknown one.
             return render_template("console/quarantine/no_matches.html"), 404
         group = groups[0]
-        running = [
-            progress
-            for progress in list_job_progress(session, admin, selection.filter)
-            if progress.remaining_count
-        ]
+        running = list_unfinished_jobs(session, selection.filter)
     documents, token = list_quarantined(
-        session,
-        admin,
-        selection.filter,
-        limit=PAGE_SIZE,
-        token=request.args.get("page"),
-        with_payloads=False,
+        session, admin, selection.filter, with_payloads=False, **paging(PAGE_SIZE)
     )
     rows = [_parse_row(text) for text in documents]
     actor_ids = [progress.job.actor_id for progress in running]

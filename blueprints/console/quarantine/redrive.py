@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -24,10 +23,10 @@ from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form, render_form_error
 from blueprints.console.common.user import current_user
 from blueprints.console.quarantine import filter as quarantine_filter
+from blueprints.console.quarantine.filter import QuarantineFilter
 from blueprints.console.quarantine.jobs import start_job_once
-from blueprints.console.quarantine.listing import list_causes
+from blueprints.console.quarantine.listing import list_causes, list_unfinished_jobs
 from restante.bulk import jobs
-from restante.bulk.progress import list_job_progress
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.models.bulk import BulkAction
@@ -90,10 +89,28 @@ def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue
         # A cause without events is treated as unknown.
         status = 404 if "cause" in selection.fields else 200
         return _render_no_matches(action, status=status, selected=selection.fields)
+    causes = [] if selection.events else list_causes(session, selection.filter)
+    running = list_unfinished_jobs(session, selection.target)
+    first = None
+    if dry_run.first_event_id is not None:
+        first = inspect_event(session, admin, decode_id(Prefix.EVENT, dry_run.first_event_id))
+    ids = [agent_id for agent_id, _ in dry_run.inboxes[:MAX_INBOXES_SHOWN]]
+    if first is not None:
+        ids.append(first.recipient_id)
     return render_form(
         "console/quarantine/redrive_or_discard.html",
         action=action,
-        **_describe_dry_run(session, selection, dry_run, draft),
+        selection=selection,
+        dry_run=dry_run,
+        reason=draft.get("why", "")[: forms.MAX_REASON_LENGTH],
+        way="now" if draft.get("way") == "now" else "first",
+        cause=causes[0] if causes and "cause" in selection.fields else None,
+        causes=causes,
+        first_event=first,
+        names=load_names(session, [*ids, *(progress.job.actor_id for progress in running)]),
+        running=running,
+        max_inboxes=MAX_INBOXES_SHOWN,
+        inboxes=read_inboxes(session, admin, list(set(ids))),
         force="force" in draft,
         error=forms.FormError(draft.get("fault"), draft.get("field"), status=200),
     )
@@ -110,9 +127,7 @@ def _render_no_matches(
     return html, status
 
 
-def _load_selection(
-    session: Session, draft: MultiDict[str, str]
-) -> quarantine_filter.QuarantineFilter:
+def _load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFilter:
     """Return the selection from the URL or else from the draft, fixed to the time of its dry run.
 
     Raises:
@@ -147,41 +162,6 @@ def _show_error(session: Session, action: str, error: str, field: str = "") -> R
         return render_form_error(error)
     saved = {"fault": error, "field": field}
     return _redirect_to_form(session, action, saved, recount=error == SELECTION_CHANGED)
-
-
-def _describe_dry_run(
-    session: Session,
-    selection: quarantine_filter.QuarantineFilter,
-    dry_run: jobs.JobPreview,
-    draft: MultiDict[str, str],
-) -> dict[str, Any]:
-    """Return the template variables for a dry run: its events, running jobs and saved input."""
-    admin = current_user.admin
-    causes = [] if selection.events else list_causes(session, selection.filter)
-    running = [
-        progress
-        for progress in list_job_progress(session, admin, selection.target)
-        if progress.remaining_count
-    ]
-    first = None
-    if dry_run.first_event_id is not None:
-        first = inspect_event(session, admin, decode_id(Prefix.EVENT, dry_run.first_event_id))
-    ids = [agent_id for agent_id, _ in dry_run.inboxes[:MAX_INBOXES_SHOWN]]
-    if first is not None:
-        ids.append(first.recipient_id)
-    return {
-        "selection": selection,
-        "dry_run": dry_run,
-        "reason": draft.get("why", "")[: forms.MAX_REASON_LENGTH],
-        "way": "now" if draft.get("way") == "now" else "first",
-        "cause": causes[0] if causes and "cause" in selection.fields else None,
-        "causes": causes,
-        "first_event": first,
-        "names": load_names(session, [*ids, *(progress.job.actor_id for progress in running)]),
-        "running": running,
-        "max_inboxes": MAX_INBOXES_SHOWN,
-        "inboxes": read_inboxes(session, admin, list(set(ids))),
-    }
 
 
 def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:

@@ -93,7 +93,6 @@ def _render_form(session: Session, form: QuestionInboxForm) -> Response:
     return render_form(
         "console/questions/inbox_new.html",
         form=form,
-        error=form.error,
         projects=load_slugs(session),
         max_name_length=MAX_NAME_LENGTH,
         max_description_length=MAX_DESCRIPTION_LENGTH,

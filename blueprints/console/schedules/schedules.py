@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 import orjson
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, redirect, render_template, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -16,7 +16,7 @@ from wtforms import ValidationError
 
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common.edit_form import EditForm, TextField
-from blueprints.console.common.forms import FormError, create_once
+from blueprints.console.common.forms import FormError, create_once, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
@@ -83,15 +83,11 @@ class ScheduleForm(TimeForm):
 @permission_required(Permission.SCHEDULES_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of schedules, oldest first."""
-    admin = current_user.admin
-    schedules, token = manage.list_schedules(
-        session, admin, limit=PAGE_SIZE, token=request.args.get("page")
-    )
+    page = manage.list_schedules(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template(
         "console/schedules/schedules.html",
-        schedules=schedules,
-        page_token=token,
-        names=load_names(session, [item.created_by for item in schedules]),
+        page=page,
+        names=load_names(session, [item.created_by for item in page.items]),
         explain=explain_expression,
     )
 
@@ -184,9 +180,7 @@ def _create(session: Session, recipient: str, project: str, payload: str, **fiel
 def _render_new(session: Session, form: ScheduleForm) -> Response:
     agents = list_clients(session, current_user.admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS)
     choices: dict[str, Any] = {"agents": agents.items, "projects": load_slugs(session)}
-    return render_form(
-        "console/schedules/schedule_new.html", form=form, error=form.error, **choices
-    )
+    return render_form("console/schedules/schedule_new.html", form=form, **choices)
 
 
 def _decode(schedule_id: str) -> bytes | None:
@@ -209,7 +203,6 @@ def _render_schedule(
     return render_form(
         "console/schedules/schedule.html",
         form=form or TimeForm(schedule),
-        error=form.error if form else None,
         schedule=schedule,
         explanation=explain_expression(schedule.cron),
         occurrences=[(at, _format_in_zone(at, schedule.timezone)) for at in times],

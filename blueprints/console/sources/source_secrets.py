@@ -75,13 +75,10 @@ def _generate(session: Session, source: Source) -> str:
 
 
 def _save_secret(session: Session, source: Source, secret: str) -> None:
+    admin, secrets = current_user.admin, app_state().source_secrets
+    revoke = request.form.get("revoke_old") == "yes"
     update_source(
-        session,
-        current_user.admin,
-        app_state().source_secrets,
-        source.public_id,
-        secret=secret,
-        revoke_old_secrets=request.form.get("revoke_old") == "yes",
+        session, admin, secrets, source.public_id, secret=secret, revoke_old_secrets=revoke
     )
 
 

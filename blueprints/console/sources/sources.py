@@ -21,7 +21,7 @@ from blueprints.console.common.edit_form import (
     LinesField,
     TextField,
 )
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret
@@ -107,15 +107,8 @@ class NewSourceForm(SourceForm):
 @permission_required(Permission.SOURCES_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of sources with their health, sorted by name."""
-    sources, token = manage.list_sources(
-        session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
-    )
-    return render_template(
-        "console/sources/sources.html",
-        sources=sources,
-        page_token=token,
-        refusal_window=REFUSAL_WINDOW,
-    )
+    page = manage.list_sources(session, current_user.admin, **paging(PAGE_SIZE))
+    return render_template("console/sources/sources.html", page=page, refusal_window=REFUSAL_WINDOW)
 
 
 @blueprint.get("/sources/new")
@@ -219,11 +212,8 @@ def delete(session: Session, source_id: str) -> Response:
 def _load_form(session: Session, source: Source) -> SourceForm:
     """Return the form for a source, with its recipients by name."""
     names = load_names(session, source.recipients)
-    return SourceForm(
-        source,
-        project=source.project.slug,
-        recipients=[names.get(id_, id_) for id_ in source.recipients],
-    )
+    recipients = [names.get(id_, id_) for id_ in source.recipients]
+    return SourceForm(source, project=source.project.slug, recipients=recipients)
 
 
 def _render_form(session: Session, form: SourceForm, source: Source | None = None) -> Response:
@@ -232,7 +222,6 @@ def _render_form(session: Session, form: SourceForm, source: Source | None = Non
         "console/sources/source_form.html",
         source=source,
         form=form,
-        error=form.error,
         schemes=list(Scheme),
         selected_scheme=request.values.get("scheme", type=Scheme) or Scheme.GITHUB,
         projects=load_slugs(session),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import orjson
@@ -17,7 +18,7 @@ from werkzeug.datastructures import MultiDict
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.forms import InvalidInput, join_errors, parse_times
+from blueprints.console.common.forms import InvalidInput, join_errors, paging, parse_times
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import attachment
@@ -82,10 +83,7 @@ def index(session: Session) -> ResponseReturnValue:
     audit_filter = parse_audit_filter(session, request.args)
     page: pagination.Page[AuditEntry] = pagination.Page([])
     if not audit_filter.errors:
-        token = request.args.get("page")
-        page = list_entries(
-            session, admin.tenant_id, limit=PAGE_SIZE, token=token, **audit_filter.filters
-        )
+        page = list_entries(session, admin.tenant_id, **paging(PAGE_SIZE), **audit_filter.filters)
     ids = [id_ for entry in page.items for id_ in (entry.actor_id, entry.target)]
     names = load_names(session, ids)
     return render_template(
@@ -201,11 +199,8 @@ def export(session: Session) -> Response:
     admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, request.form)
     if audit_filter.errors:
-        raise InvalidInput(
-            join_errors(
-                {FILTER_LABELS[name]: message for name, message in audit_filter.errors.items()}
-            )
-        )
+        errors = {FILTER_LABELS[name]: message for name, message in audit_filter.errors.items()}
+        raise InvalidInput(join_errors(errors))
     first_page = list_entries(
         session, admin.tenant_id, limit=EXPORT_BATCH_SIZE, **audit_filter.filters
     )
@@ -226,29 +221,22 @@ def _stream_entries(
     length stay constant. The iterator runs after the request has ended, so it cannot use `db.session`
     or `current_user`.
     """
-    database, token = app_state().database, read_cookie(request, SESSION_COOKIE) or ""
+    database, token = app_state().database, read_cookie(SESSION_COOKIE) or ""
+
+    def read(session: Session, after: str) -> pagination.Page[AuditEntry]:
+        login = resume_session(session, token, extend=False)
+        if login is None or not role_allows(login.member.role, Permission.AUDIT_READ):
+            return pagination.Page([])
+        return list_entries(session, tenant_id, limit=EXPORT_BATCH_SIZE, token=after, **filters)
 
     def pages() -> Iterator[list[AuditEntry]]:
-        current, sent = first_page, 0
-        while True:
-            yield current.items[: MAX_EXPORT_ENTRIES - sent]
-            sent += len(current.items)
-            after = current.next_token
-            if after is None or sent >= MAX_EXPORT_ENTRIES:
+        page, sent = first_page, 0
+        while page.items:
+            yield page.items[: MAX_EXPORT_ENTRIES - sent]
+            sent += len(page.items)
+            if page.next_token is None or sent >= MAX_EXPORT_ENTRIES:
                 return
-
-            def read(session: Session, after: str = after) -> pagination.Page[AuditEntry] | None:
-                login = resume_session(session, token, extend=False)
-                if login is None or not role_allows(login.member.role, Permission.AUDIT_READ):
-                    return None
-                return list_entries(
-                    session, tenant_id, limit=EXPORT_BATCH_SIZE, token=after, **filters
-                )
-
-            page = database.run(read)
-            if page is None:
-                return
-            current = page
+            page = database.run(partial(read, after=page.next_token))
 
     return pages()
 
@@ -256,10 +244,7 @@ def _stream_entries(
 def _to_csv(pages: Iterator[list[AuditEntry]]) -> Iterator[str]:
     yield format_csv_row(EXPORT_COLUMNS)
     for entries in pages:
-        yield "".join(
-            format_csv_row(row[name] for name in EXPORT_COLUMNS)
-            for row in map(_serialize_entry, entries)
-        )
+        yield "".join(format_csv_row(_serialize_entry(entry).values()) for entry in entries)
 
 
 def _to_json_lines(pages: Iterator[list[AuditEntry]]) -> Iterator[bytes]:

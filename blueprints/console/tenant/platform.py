@@ -11,7 +11,7 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -93,17 +93,10 @@ def resume_tenant(session: Session, tenant_id: str) -> Response:
 @permission_required(Permission.PLATFORM_AUDIT_READ)
 def audit(session: Session) -> ResponseReturnValue:
     """List the audit entries that belong to no tenant."""
-    page = list_entries(session, None, limit=ENTRIES_PER_PAGE, token=request.args.get("page"))
-    return render_template(
-        "console/tenant/platform_audit.html",
-        page=page,
-        names=display_names(
-            session,
-            None,
-            [name for entry in page.items for name in (entry.actor_id, entry.target)],
-        )
-        | load_tenant_names(session, [entry.target for entry in page.items]),
-    )
+    page = list_entries(session, None, **paging(ENTRIES_PER_PAGE))
+    actors, targets = [e.actor_id for e in page.items], [e.target for e in page.items]
+    names = display_names(session, None, actors + targets) | load_tenant_names(session, targets)
+    return render_template("console/tenant/platform_audit.html", page=page, names=names)
 
 
 def _change_suspension(session: Session, tenant_id: str, *, suspended: bool) -> Response:
@@ -129,14 +122,11 @@ def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[Serve
 def _render_tenants(
     session: Session, error: FormError | None = None, *, name: str = ""
 ) -> Response:
-    rows, token = list_tenants(
-        session, current_user.member, limit=TENANTS_PER_PAGE, token=request.args.get("page")
-    )
+    page = list_tenants(session, current_user.member, **paging(TENANTS_PER_PAGE))
     return render_form(
         "console/tenant/platform_tenants.html",
         error=error,
-        tenants=rows,
-        page_token=token,
+        page=page,
         current_page=request.args.get("page", ""),
         tenant_name=name,
     )

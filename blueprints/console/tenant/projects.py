@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common.edit_form import EditField, EditForm, WholeNumberField
-from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.forms import FormError, field_errors, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -117,13 +117,10 @@ def index(session: Session) -> Response:
 @permission_required(Permission.AGENTS_WRITE)
 def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
-    slug = request.form.get("slug", "").strip()
+    slug, seconds = request.form.get("slug", "").strip(), projects.SUGGESTED_KEEP_PAYLOAD_SECONDS
     try:
         project = projects.add_project(
-            session,
-            current_user.admin,
-            slug,
-            keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
+            session, current_user.admin, slug, keep_payload_seconds=seconds
         )
     except ValidationFailed as error:
         return _render_list(session, FormError(errors=field_errors(error)))
@@ -151,13 +148,11 @@ def update(session: Session, slug: str) -> Response:
 
 
 def _render_list(session: Session, error: FormError | None = None) -> Response:
-    admin = current_user.admin
-    page = projects.list_projects(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
+    page = projects.list_projects(session, current_user.admin, **paging(PAGE_SIZE))
     return render_form(
         "console/tenant/projects.html",
         error=error,
-        projects=page.items,
-        page_token=page.next_token,
+        page=page,
         slug=request.form.get("slug", "").strip()[:64],
     )
 
@@ -167,7 +162,6 @@ def _render_project(session: Session, project: Project, form: ProjectForm) -> Re
         "console/tenant/project.html",
         project=project,
         form=form,
-        error=form.error,
         default_attempts=context(session).limits.max_attempts,
     )
 

@@ -72,7 +72,6 @@ def _render_settings(session: Session, settings: Tenant, form: SettingsForm) -> 
         "console/tenant/settings.html",
         settings=settings,
         form=form,
-        error=form.error,
         server=app_state().settings,
         projects=projects.items,
         more_projects=projects.next_token is not None,
