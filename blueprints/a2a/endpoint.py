@@ -21,8 +21,8 @@ from blueprints.agents.stream import HEADERS, MEDIA_TYPE
 from blueprints.api_common import json_rpc
 from blueprints.api_common.auth import PUBLISH_ACCESS, requires
 from blueprints.api_common.call import LATENCY_START_KEY, ApiResponse
+from blueprints.api_common.json_rpc import authenticate
 from blueprints.api_common.problems import UnsupportedMediaType
-from blueprints.api_common.protocol_auth import authenticate
 from restante.a2a.agents import get_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
 from restante.models.accounts import AgentProtocol

@@ -10,7 +10,6 @@ from blueprints.admin import (  # noqa: F401 - The import registers their routes
     audit,
     callbacks,
     credentials,
-    erasure,
     events,
     jobs,
     projects,

@@ -1,9 +1,9 @@
-"""Endpoints that republish an expired event, and that cancel events in bulk."""
+"""Endpoints that republish, cancel and erase events, and that erase a removed agent's data."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
@@ -16,8 +16,9 @@ from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
-from restante.bulk.jobs import BulkRequest
+from restante.bulk.jobs import BulkRequest, read_job
 from restante.bulk.waiting_events import WaitingFilter
+from restante.erasure import agents, events
 from restante.errors import RepublishRefused, ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.models.bulk import BulkAction
@@ -25,6 +26,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.republish import republish
 
 router = Router(admin, tag="Publishing")
+_ERASE_EXAMPLE = {"reason": "Erasure request 4711."}
 
 
 class RepublishRequest(RequestModel):
@@ -140,3 +142,77 @@ def cancel_events(
     chosen = WaitingFilter(**body.filter.model_dump())
     request = BulkRequest(action=BulkAction.CANCEL, chosen=chosen, reason=body.reason or "")
     return jobs.start_or_preview_job(session, call, request, dry_run=body.dry_run)
+
+
+class EraseRequest(RequestModel):
+    """The reason for erasing."""
+
+    reason: Reason = Field(
+        description="The reason, which stays in the audit log. Do not include the data to erase."
+    )
+
+
+class ErasedEvent(ResponseModel):
+    """An event whose content was erased."""
+
+    event_id: str
+    status: Literal["completed", "cancelled", "expired"]
+    copies: list[str] = Field(
+        description="The IDs of the other events that were erased because they held the same data."
+    )
+
+
+@router.post(
+    "/events/<event_id>/erase",
+    access=any_permission(Permission.DATA_ERASE),
+    summary="Erase an event",
+    description="Permanently deletes an event's payload, result, progress, error texts, "
+    "correlation ID and ordering key, with their copies in corrections, questions, delivery reports, "
+    "assignments and A2A tasks. An event that is not final is cancelled, even if it is claimed. "
+    "IDs, names and audit entries stay. You can safely repeat the request.",
+    examples={"basic": _ERASE_EXAMPLE},
+    response_examples={
+        "erased": {"event_id": schemas.EVENT_ID, "status": "cancelled", "copies": []}
+    },
+)
+def erase_event(
+    session: Session, call: ApiRequest, event_id: str, body: EraseRequest
+) -> ErasedEvent:
+    """Erase an event."""
+    raw_id = decode_id(Prefix.EVENT, event_id)
+    return ErasedEvent.of(events.erase_event(session, call.admin, raw_id, body.reason))
+
+
+@router.post(
+    "/agents/<agent_id>/erase",
+    access=any_permission(Permission.DATA_ERASE),
+    tag="Agents",
+    summary="Erase a removed agent",
+    description="Starts a job that erases every event that the agent received or published, and "
+    "deletes its memory, room posts, schedules and description. If that job is already running, "
+    "it is returned. An agent that has not been removed returns 422.",
+    examples={"basic": _ERASE_EXAMPLE},
+    response_examples={
+        "started": {
+            **jobs.JOB_EXAMPLE,
+            **_ERASE_EXAMPLE,
+            "action": "erase",
+            "agent_id": schemas.AGENT_ID,
+            "later_settled": 0,
+            "total": jobs.JOB_EXAMPLE["matched"],
+            "done": 0,
+        }
+    },
+    status=202,
+    idempotent=True,
+)
+def erase_agent(
+    session: Session, call: ApiRequest, agent_id: str, body: EraseRequest
+) -> jobs.BulkJob:
+    """Start a job that erases a removed agent's data."""
+
+    def start() -> str:
+        return agents.start_agent_erasure(session, call.admin, agent_id, body.reason).hex()
+
+    job_id = bytes.fromhex(run_once(session, call, start))
+    return jobs.describe_job(read_job(session, call.admin, job_id))

@@ -19,7 +19,6 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common.agent_path import resolve_own_agent
 from blueprints.api_common.auth import (
     authenticate_claims,
     check_signature,
@@ -28,6 +27,7 @@ from blueprints.api_common.auth import (
     is_signed,
     own_agent,
     requires,
+    resolve_own_agent,
 )
 from blueprints.api_common.body_limits import SMALL_BODY_BYTES
 from blueprints.api_common.call import ApiRequest

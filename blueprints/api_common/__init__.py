@@ -18,7 +18,7 @@ To add an endpoint, decorate a handler with its declaration:
         changes = body.model_dump(exclude_unset=True)
         return Project.of(change_project(session, call.admin, slug, changes))
 
-The handler's signature names its path variables, body, query and response; see `handler`. It runs in
+The handler's signature names its path variables, body, query and response; see `Handler`. It runs in
 one transaction, after the request has been authorized and validated. To fail, it raises a
 `RestanteError`, which `problems` renders. The endpoint appears in the OpenAPI document with the
 handler's name as its operation id, and with the models' class names as schema names.

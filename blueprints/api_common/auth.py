@@ -22,6 +22,7 @@ from werkzeug.datastructures import EnvironHeaders
 from blueprints.api_common.admission import admit_caller
 from blueprints.api_common.call import build_audit_context, read_form, request_id
 from restante import errors as engine_errors
+from restante.accounts.names import ME
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
 from restante.auth.authenticator import Caller
@@ -29,6 +30,7 @@ from restante.auth.denials import DeniedRequest
 from restante.auth.signatures import errors
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.verify import commit_nonce, verify
+from restante.errors import NotFound
 from restante.models.accounts import PrincipalKind
 from restante.models.auth import Audience
 from restante.models.types import not_null
@@ -393,3 +395,20 @@ def _build_denial(error: engine_errors.RestanteError, request: Request) -> Denie
 def describe_route(request: Request) -> str:
     """Return the method and URL rule, which contain no values that the caller chose."""
     return f"{request.method} {request.url_rule}"
+
+
+def resolve_own_agent(principal: Principal, path: dict[str, str]) -> None:
+    """Replace `me` or the caller's own name in the URL variables with the caller's id.
+
+    Raises:
+        NotFound: The path has `me`, but the caller is a service.
+    """
+    address = path.get("agent_id")
+    if principal.kind is PrincipalKind.AGENT:
+        if address in (ME, principal.name):
+            path["agent_id"] = principal.public_id
+    elif address == ME:
+        raise NotFound(
+            f"In a URL, `{ME}` means the calling agent, but the token belongs to a service, "
+            "which has no inbox. Use the ID of an agent, or an agent's token."
+        )

@@ -8,18 +8,20 @@ Whatever can be computed when the route is registered is computed then, not per 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from time import perf_counter
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
+from urllib.parse import urlencode
 
-from flask import Blueprint, Response, request
+import orjson
+from flask import Blueprint, Request, Response, current_app, request
 from pydantic import BaseModel, ValidationError
 from sqlalchemy.orm import Session
 
-from blueprints.api_common.agent_path import resolve_own_agent
 from blueprints.api_common.auth import (
     Access,
     check_signature,
@@ -28,22 +30,26 @@ from blueprints.api_common.auth import (
     identify,
     is_signed,
     requires,
+    resolve_own_agent,
     use_up_nonce,
 )
 from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import LATENCY_START_KEY, ApiRequest, ApiResponse
-from blueprints.api_common.fields import EmptyRequest
-from blueprints.api_common.handler import Handler
+from blueprints.api_common.call import JSON, LATENCY_START_KEY, ApiRequest, ApiResponse, request_id
+from blueprints.api_common.fields import EmptyRequest, QueryModel
+from blueprints.api_common.idempotency import REPLAY_HEADERS
 from blueprints.api_common.long_polling import long_poll, wait_for_outcome
-from blueprints.api_common.named_project import peek_project
+from blueprints.api_common.middleware import PUBLISHED_KEY, find_event_traceparent, record_published
 from blueprints.api_common.parsing import (
+    CONTENT_KEY,
     check_unused_body,
     has_no_body,
+    peek_project,
     read_body,
     read_bytes,
     read_content,
     read_query,
 )
+from blueprints.api_common.responses import ResponseModel
 from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import (
@@ -216,19 +222,6 @@ def _run_or_wait(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
     return long_poll(call, attempt, seconds, access=endpoint.access)
 
 
-def run_view(view: Callable[..., Any], call: ApiRequest) -> ApiResponse[Any]:
-    """Run the endpoint of a Flask view for a caller that another request has authenticated.
-
-    The request is authorized, validated and confirmed as over HTTP. The other request has already
-    been checked for a signature and counted for the rate limit. This does not long-poll.
-    """
-    endpoint: Endpoint = getattr(view, _ENDPOINT_ATTRIBUTE)
-    _authorize(endpoint, call)
-    call.query = read_query(call.http_request, endpoint.handler.query)
-    _load_body(endpoint, call)
-    return _run_confirmed(endpoint, call)
-
-
 def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
     """Apply the access rule. A 403 names the scope for the request's project, if it has one."""
     try:
@@ -337,3 +330,90 @@ def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
         return query()
     except (ValidationError, ValidationFailed):
         return None
+
+
+class Handler:
+    """The function that serves an endpoint. Its signature is inspected only once.
+
+    The function takes any of these arguments:
+
+    - `session`: the request's transaction.
+    - `call`: the `ApiRequest`.
+    - `query` and `body`, each annotated with its model. A body that has variants is annotated with
+      `Annotated[First | Second, Model]`, where `Model.variant` chooses among them.
+    - The variables of the URL rule, as in Flask.
+
+    It returns a `ResponseModel`. To choose the status or the headers, or to send a dict, it returns
+    an `ApiResponse[Model]` instead. Hot paths and responses with raw payloads send dicts.
+    """
+
+    def __init__(self, function: Callable[..., Any], status: int) -> None:
+        """Inspect the function. `status` is sent with the models that it returns."""
+        hints = get_type_hints(function, include_extras=True)
+        body, result = hints.get("body"), hints["return"]
+        self._function, self._status = function, status
+        self._returns_model = get_origin(result) is not ApiResponse
+        self.arguments = tuple(inspect.signature(function).parameters)
+        self.query: type[BaseModel] = hints.get("query", QueryModel)
+        self.body: type[BaseModel] | None = (
+            get_args(body)[1] if get_origin(body) is Annotated else body
+        )
+        self.response: type[ResponseModel] = result if self._returns_model else get_args(result)[0]
+
+    def run(self, call: ApiRequest, session: Session | None = None) -> ApiResponse[Any]:
+        """Call the function with the arguments that it takes, and return its response."""
+        values = dict(call.path, session=session, call=call, query=call.query, body=call.body)
+        result = self._function(*[values[name] for name in self.arguments])
+        response = ApiResponse(result.to_dict(), self._status) if self._returns_model else result
+        return replace(response, headers=REPLAY_HEADERS) if call.replayed else response
+
+
+def call_endpoint(
+    outer: ApiRequest,
+    name: str,
+    *,
+    path: Mapping[str, str],
+    query: Mapping[str, Any],
+    body: Mapping[str, Any] | None,
+    headers: Mapping[str, str],
+) -> ApiResponse[Any]:
+    """Run an endpoint as the caller of `outer`, without HTTP, and return its response.
+
+    A protocol adapter such as MCP uses this to share the API's rules. The request is authorized,
+    validated and confirmed as over HTTP. `outer` has already been checked for a signature and
+    counted for the rate limit. This does not long-poll.
+
+    Args:
+        outer: The authenticated request that is being served. None of its headers is passed on,
+            except for the request id and the trace. Its `may_wait` applies to the endpoint.
+        name: The Flask endpoint, such as `agents.claim_events`.
+        path: The variables of the URL rule.
+        query: The query parameters.
+        body: The JSON body, which may contain `orjson.Fragment` values.
+        headers: The request headers.
+
+    Raises:
+        RestanteError: The error that the API would send as a problem document.
+    """
+    endpoint: Endpoint = getattr(current_app.view_functions[name], _ENDPOINT_ATTRIBUTE)
+    content = b"" if body is None else orjson.dumps(body)
+    environ: dict[str, Any] = {
+        "REQUEST_METHOD": endpoint.method,
+        "PATH_INFO": current_app.url_map.bind("").build(name, path),
+        "QUERY_STRING": urlencode(query),
+        "CONTENT_TYPE": JSON,
+        "CONTENT_LENGTH": str(len(content)),
+        "REMOTE_ADDR": outer.http_request.remote_addr,
+        "HTTP_X_REQUEST_ID": request_id(outer.http_request),
+        "HTTP_TRACEPARENT": find_event_traceparent(outer.http_request),
+        CONTENT_KEY: content,
+        **{f"HTTP_{key.upper().replace('-', '_')}": value for key, value in headers.items()},
+    }
+    call = ApiRequest(Request(environ), outer.caller, dict(path), may_wait=outer.may_wait)
+    _authorize(endpoint, call)
+    call.query = read_query(call.http_request, endpoint.handler.query)
+    _load_body(endpoint, call)
+    response = _run_confirmed(endpoint, call)
+    if published := environ.get(PUBLISHED_KEY):
+        record_published(outer.http_request, published)
+    return response

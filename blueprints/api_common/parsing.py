@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl
 
+import orjson
 from flask import Request
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
@@ -18,6 +19,8 @@ from pydantic_core import ErrorDetails
 from blueprints.api_common import raw_json
 from blueprints.api_common.admission import read_admitted
 from blueprints.api_common.auth import find_header_lines
+from blueprints.api_common.body_limits import SMALL_BODY_BYTES
+from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
 from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
 from restante.accounts.names import (
@@ -27,9 +30,10 @@ from restante.accounts.names import (
     REASON_PATTERN,
 )
 from restante.coordination.memory import Precondition
-from restante.errors import PayloadTooLarge, ValidationFailed
+from restante.errors import PayloadTooLarge, RestanteError, ValidationFailed
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.instrumentation import read_traceparent
+from restante.permissions.scopes import SLUG
 from restante_server.extensions import app_state
 
 M = TypeVar("M", bound=BaseModel)
@@ -80,6 +84,7 @@ _ETAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
 _ETAG_LIST = re.compile(rf"{_ETAG}(?:\s*,\s*{_ETAG})*")
 # Weak tags never match (RFC 9110, section 13.1.1), nor do tags that are not version numbers.
 _VERSION = re.compile(r'(?<!W/)"([1-9][0-9]{0,18})"')
+_PROJECT_FIELDS = ("project", "projects")
 
 
 def read_content(request: Request, limit: int) -> bytes:
@@ -365,3 +370,33 @@ def read_precondition(request: Request) -> Precondition | None:
             'must be a quoted version such as "17", a comma-separated list of them, or *',
         )
     return Precondition(frozenset(int(version) for version in _VERSION.findall(match)))
+
+
+def peek_project(call: ApiRequest) -> str | None:
+    """Return the first project slug in the query string or JSON body, or None.
+
+    The request is not validated and the project is not looked up, so the result reveals nothing.
+    The caller is not authorized, so only a small body with a Content-Length is read.
+    """
+    request = call.http_request
+    query = {name: request.args.get(name, "").split(",") for name in _PROJECT_FIELDS}
+    slug = _find_slug(query)
+    if slug is not None or not request.content_length:
+        return slug
+    try:
+        body = orjson.loads(call.raw_body or read_bytes(request, SMALL_BODY_BYTES))
+    except (RestanteError, orjson.JSONDecodeError):
+        return None
+    nested = body.get("events", body.get("event")) if isinstance(body, dict) else None
+    return _find_slug(body) or _find_slug(_first(nested))
+
+
+def _find_slug(fields: object) -> str | None:
+    if not isinstance(fields, dict):
+        return None
+    values = (_first(fields.get(name)) for name in _PROJECT_FIELDS)
+    return next((v for v in values if isinstance(v, str) and SLUG.fullmatch(v)), None)
+
+
+def _first(value: object) -> object:
+    return value[0] if isinstance(value, list) and value else value

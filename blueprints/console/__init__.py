@@ -12,10 +12,10 @@ from importlib import import_module
 from flask import Blueprint, Flask
 from werkzeug.utils import find_modules
 
-from blueprints.console.callbacks import callback_health, callback_urls
+from blueprints.console.callbacks import callback_health
 from blueprints.console.callbacks.callback_status import callback_status_label
 from blueprints.console.common import errors, filter_bar, filters, layout, responses
-from blueprints.console.common.flashes import FlashSessionInterface
+from blueprints.console.common.cookies import FlashSessionInterface
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
 from blueprints.console.tenant import audit
@@ -41,8 +41,8 @@ def install(app: Flask) -> None:
         browser=filters.browser,
         shell_quote=filters.shell_quote,
         callback_status_label=callback_status_label,
-        callback_host=callback_urls.callback_host,
-        callback_path=callback_urls.masked_path,
+        callback_host=callback_health.callback_host,
+        callback_path=callback_health.masked_path,
         callback_health=callback_health.describe_health,
         success_rate=callback_health.describe_success_rate,
         attempt_result=callback_health.describe_result,

@@ -18,7 +18,7 @@ from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 from blueprints.api_common import json_rpc
 from blueprints.api_common.auth import Access, requires
 from blueprints.api_common.call import LATENCY_START_KEY, NO_STORE, ApiRequest, ApiResponse
-from blueprints.api_common.protocol_auth import authenticate
+from blueprints.api_common.json_rpc import authenticate
 from blueprints.mcp import messages, resources, tools
 from restante import __version__
 from restante.errors import RestanteError

@@ -3,7 +3,6 @@
 from blueprints.producers import (  # noqa: F401 - The import registers their routes.
     assignments,
     directory,
-    projects,
     publish,
     rooms,
     schedules,

@@ -1,4 +1,4 @@
-"""The endpoints with which a producer finds the agents that it may publish to."""
+"""The endpoints with which a producer finds the agents and projects that it may publish to."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.api_common import schemas
-from blueprints.api_common.auth import PUBLISH_ACCESS
+from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
 from blueprints.api_common.call import ApiRequest, ApiResponse
 from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import ListQuery, PrintableText, Slug
 from blueprints.api_common.responses import NextPageToken, ResponseModel
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.publish import Presence
+from restante.accounts.grants import list_publishable_projects
 from restante.context import PAGE_EXAMINED
 from restante.errors import LimitReached
 from restante.inbox.publishing import directory
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.questions.inboxes import NoDefaultInbox, prepare_default_inbox
 
 router = Router(coordination, tag="Publishing")
@@ -117,3 +119,24 @@ def prepare_question_inbox(session: Session, call: ApiRequest) -> ApiResponse[De
     except NoDefaultInbox as error:
         return ApiResponse({"agent_id": None, "projects": [], "reason": str(error)})
     return ApiResponse({"agent_id": inbox.public_id, "projects": projects, "reason": None})
+
+
+class PublishableProjectList(ResponseModel):
+    """The projects in which the caller may publish."""
+
+    projects: list[str] = Field(description="The project slugs, in alphabetical order.")
+
+
+@router.get(
+    "/publishable-projects",
+    access=any_of(
+        ScopeAction.PUBLISH, ScopeAction.READ, ScopeAction.CLAIM, TenantScope.EVENTS_PUBLISH
+    ),
+    summary="List the projects that you may publish in",
+    description="The list follows the caller's grants, so the token does not need the `publish` "
+    "scope. If the list has one project, the SDKs use it for events that name no project.",
+    response_examples={"one": {"projects": ["main"]}},
+)
+def list_projects_for_publishing(session: Session, call: ApiRequest) -> PublishableProjectList:
+    """Return the projects in which the caller's grants allow publishing."""
+    return PublishableProjectList(projects=list_publishable_projects(session, call.principal))

@@ -20,7 +20,7 @@ from restante.operations.offboarding import set_status
 from restante.permissions.scopes import Scope, covers
 from restante.reporting.grant_effects import describe_effects
 from restante_server.cli import base
-from restante_server.cli.create import format_credentials
+from restante_server.cli.accounts import format_credentials
 from restante_server.cli.output import print_result
 from restante_server.cli.transactions import run_as_admin
 

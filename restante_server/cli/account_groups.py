@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from restante.models.accounts import PrincipalKind
-from restante_server.cli import accounts, create, tenants
+from restante_server.cli import accounts, tenants
 from restante_server.cli.access import build_access_commands, grant, revoke
 from restante_server.cli.base import Group
 from restante_server.cli.erasure import erase_agent
 
 tenant = Group(
     "tenant",
-    [accounts.list_all_tenants, create.tenant_create, *tenants.COMMANDS],
+    [accounts.list_all_tenants, accounts.tenant_create, *tenants.COMMANDS],
     help="Manage tenants, which are isolated from each other.",
 )
 project = Group(
     "project",
-    [accounts.list_tenant_projects, create.project_create, accounts.update_project],
+    [accounts.list_tenant_projects, accounts.project_create, accounts.update_project],
     help="Manage projects, which group events and permissions.",
 )
 agent = Group(
@@ -24,7 +24,7 @@ agent = Group(
         accounts.list_agents,
         accounts.show_agent,
         accounts.update_agent,
-        create.agent_create,
+        accounts.agent_create,
         grant,
         revoke,
         erase_agent,
@@ -34,6 +34,10 @@ agent = Group(
 )
 service = Group(
     "service",
-    [accounts.list_services, create.service_create, *build_access_commands(PrincipalKind.SERVICE)],
+    [
+        accounts.list_services,
+        accounts.service_create,
+        *build_access_commands(PrincipalKind.SERVICE),
+    ],
     help="Manage services: clients without an inbox, such as senders.",
 )

@@ -57,8 +57,8 @@ from restante_server.config import Settings, SettingsError, is_loopback, load_se
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
 from restante_server.environment import list_unknown_variables
 from restante_server.run_dir import run_folder
+from restante_server.startup import MISSING_EXPORTER, find_tracing_error
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
-from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
 
 REQUEST_CONNECTIONS = 1_000
 TYPICAL_PROXY_TIMEOUT_SECONDS = 60

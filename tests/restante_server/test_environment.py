@@ -17,7 +17,7 @@ from restante_server.config import PREFIX, Settings, SettingsError, load_setting
 from restante_server.environment import list_unknown_variables
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import make_maintenance_jobs
-from restante_server.tracing_settings import find_tracing_error
+from restante_server.startup import find_tracing_error
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import open_world, verbs
 

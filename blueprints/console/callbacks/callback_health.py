@@ -1,16 +1,21 @@
-"""Put a callback's health and its delivery attempts into words."""
+"""Put a callback's health, URL and delivery attempts into words."""
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from http import HTTPStatus
+from urllib.parse import urlsplit
 
 from blueprints.console.common.filters import age, full_stop, plural
 from restante.callbacks.attempts import DeliveryAttempt
 from restante.callbacks.health import WINDOW, Condition, Health
 from restante.callbacks.sending import DELIVERY_TIMEOUT_SECONDS
-from restante.models.callbacks import DeliveryOutcome, NetworkCause
+from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
+
+_WORD = r"(?:[a-z]{1,15}[0-9]{0,2}|[0-9]{1,4})"
+_READABLE_SEGMENT = re.compile(rf"(?:{_WORD}(?:[-_.]{_WORD}){{0,3}})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,3 +204,18 @@ _EXPLANATIONS = {
     DeliveryOutcome.FAILED: "The request reached the endpoint or a proxy in front of it, which "
     "returned an error. Check their logs.",
 }
+
+
+def callback_host(callback: Callback) -> str:
+    """Return the host of the callback's URL, with the port unless it is 443."""
+    return urlsplit(callback.url).netloc
+
+
+def masked_path(callback: Callback) -> str:
+    """Return the URL's path, with `…` for the query and for each segment that may be a token.
+
+    Only segments that consist of a few short lowercase words or numbers are kept.
+    """
+    url = urlsplit(callback.url)
+    segments = (part if _READABLE_SEGMENT.fullmatch(part) else "…" for part in url.path.split("/"))
+    return "/".join(segments) + ("?…" if url.query else "")

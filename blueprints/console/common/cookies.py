@@ -10,8 +10,10 @@ import hashlib
 import hmac
 import secrets
 from datetime import timedelta
+from typing import Any
 
-from flask import request
+from flask import Flask, Request, request
+from flask.sessions import SecureCookieSession, SecureCookieSessionInterface, SessionMixin
 from werkzeug import Response
 
 from restante_server.extensions import app_state
@@ -71,3 +73,33 @@ def is_https() -> bool:
 def cookie_name(name: str) -> str:
     """Return the name under which the browser stores a cookie."""
     return f"__Host-{name}" if is_https() else name
+
+
+class FlashSessionInterface(SecureCookieSessionInterface):
+    """Flask's session cookie, which holds only the messages of `flash`. Sign-ins are database rows.
+
+    This gives the cookie the attributes of the console's other cookies, and spares the API its cost.
+    """
+
+    def open_session(self, app: Flask, request: Request) -> SecureCookieSession | None:
+        if FLASH_COOKIE not in request.environ.get("HTTP_COOKIE", ""):
+            return SecureCookieSession()
+        return super().open_session(app, request)
+
+    def save_session(self, app: Flask, session: SessionMixin, response: Any) -> None:
+        # A view flashes its success before the commit, which can still fail.
+        if session.modified and (request.method == "GET" or response.status_code < 400):
+            # Flask-Login's keys must not reach the browser, because a cookie cannot be revoked.
+            for key in session.keys() - {"_flashes"}:
+                del session[key]
+            if session or self.get_cookie_name(app) in request.cookies:
+                super().save_session(app, session, response)
+
+    def get_cookie_name(self, app: Flask) -> str:
+        return cookie_name(FLASH_COOKIE)
+
+    def get_cookie_secure(self, app: Flask) -> bool:
+        return is_https()
+
+    def get_cookie_samesite(self, app: Flask) -> str:
+        return "Lax"

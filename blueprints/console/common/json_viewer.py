@@ -1,4 +1,4 @@
-"""Render JSON as a foldable tree with syntax colors, for the `json_block` macro.
+"""Render JSON as a foldable tree for the `json_block` macro, or as indented text for editors.
 
 The viewer works on JSON text, so numbers, key order and duplicate keys stay as they were received.
 """
@@ -15,6 +15,7 @@ from markupsafe import Markup
 
 from blueprints.console.common.filters import escape_invisible, plural, untrusted_block
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
+from restante.inbox.json_text import count_values
 
 MAX_RAW_BYTES = 256 * 1024
 """The raw view shows this much. Longer JSON can be downloaded."""
@@ -34,6 +35,9 @@ _POINTER = re.compile(r"(?<![\w/~.-])(?:/[\w~.-]+)+")
 _MAX_POINTERS = 32
 _REDACTED = re.compile(f"{MARK}([^{MARK}]*){MARK}")
 _ASTRAL_ESCAPE = re.compile(r"\\\\|\\U([0-9a-f]{8})")
+MAX_INDENTED = 512 * 1024
+"""Characters of indented text. Indentation can make deeply nested JSON 60 times as long."""
+MAX_INDENTED_VALUES = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,3 +261,39 @@ def _format_raw(text: str) -> str:
         ),
         visible,
     )
+
+
+def format_json(payload: bytes) -> str:
+    """Indent JSON by two spaces, keeping every key, string and number as it was received.
+
+    Invalid UTF-8 is shown as hexadecimal escapes. JSON that would grow beyond MAX_INDENTED, or has
+    more than MAX_INDENTED_VALUES values, is returned without indentation.
+    """
+    text = payload.decode("utf-8", "backslashreplace")
+    if count_values(payload) > MAX_INDENTED_VALUES:
+        return text
+    parts: list[str] = []
+    depth, length, previous = 0, 0, ""
+    for match in TOKEN.finditer(text):
+        token = match[0]
+        if token in "]}":
+            depth -= 1
+            parts.append(token if previous in ("[", "{") else _newline(depth) + token)
+        elif token in (",", ":"):
+            parts.append(token + (" " if token == ":" else ""))
+        else:
+            parts.append(_newline(depth) + token if previous in ("[", "{", ",") else token)
+            depth += token in "[{"
+        length, previous = length + len(parts[-1]), token
+        if length > MAX_INDENTED:
+            return text
+    return "".join(parts)
+
+
+def with_redaction_labels(text: str) -> str:
+    """Return the text with each redacted value written as `[redacted: RULE]`."""
+    return _REDACTED.sub(r"[redacted: \1]", text)
+
+
+def _newline(depth: int) -> str:
+    return "\n" + "  " * depth

@@ -104,12 +104,10 @@ _SECTIONS = {
     "erasure": "inboxes",
     "leases": "inboxes",
     "new_agent": "inboxes",
-    "retries": "inboxes",
     "amend": "quarantine",
     "jobs": "quarantine",
     "redrive": "quarantine",
     "question_inboxes": "questions",
-    "source_secrets": "sources",
 }
 """The navigation item that a blueprint's pages highlight, if it is not named like the blueprint."""
 

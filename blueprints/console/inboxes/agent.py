@@ -1,4 +1,4 @@
-"""An agent's tabs (in flight, streams, callbacks, history and memory), and its removal."""
+"""An agent's tabs, such as its streams, memory, metrics and A2A endpoint, and its removal."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from werkzeug import Response
 
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
 from blueprints.console.common.guard import permission_required
+from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
+from restante.accounts.agents import change_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
+from restante.accounts.tenants import load_protocols
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
 from restante.callbacks.callbacks import list_for_review
@@ -24,7 +27,7 @@ from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
 from restante.lifecycle import Status
-from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.models.accounts import AgentProtocol, ClientStatus, PrincipalKind
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
@@ -32,6 +35,7 @@ from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.used_features import has_memory
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
 
@@ -59,13 +63,13 @@ TABS = (
     Tab("inbox", "Inbox", "console.inboxes.show", Permission.EVENTS_READ),
     Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
     Tab("connect", "Connect", "console.connect.show", Permission.AGENTS_READ),
-    Tab("metrics", "Metrics", "console.metrics.show", Permission.EVENTS_READ),
+    Tab("metrics", "Metrics", "console.agent.metrics", Permission.EVENTS_READ),
     Tab("grants", "Scopes", "console.scopes.show", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
     Tab("callbacks", "Webhook callbacks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
     Tab("history", "Audit log", "console.agent.history", Permission.AUDIT_READ),
-    Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),
+    Tab("a2a", "A2A", "console.agent.a2a", Permission.AGENTS_READ),
     Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
     Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
 )
@@ -260,3 +264,47 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
     )
+
+
+@blueprint.get("/inboxes/<agent_id>/metrics")
+@permission_required(Permission.EVENTS_READ)
+def metrics(session: Session, agent_id: str) -> Response:
+    """Show the agent's charts for the `range` and `project` in the query."""
+    inbox = load_inbox(session, agent_id)
+    return render_agent_page(session, inbox, "metrics", history=load_charts(session, inbox))
+
+
+@blueprint.get("/inboxes/<agent_id>/a2a")
+@permission_required(Permission.AGENTS_READ)
+def a2a(session: Session, agent_id: str) -> Response:
+    """Show whether A2A clients can call the agent, and the URLs that they need."""
+    inbox, public_url = load_inbox(session, agent_id), app_state().settings.public_url
+    endpoint_url = f"{public_url}/a2a/{inbox.agent.public_id}"
+    return render_agent_page(
+        session,
+        inbox,
+        "a2a",
+        urls={
+            "Agent card": f"{endpoint_url}/.well-known/agent-card.json",
+            "Endpoint": endpoint_url,
+            "Token URL": f"{public_url}/oauth/token",
+            "Token resource": f"{public_url}/a2a",
+        },
+        tenant_allows=AgentProtocol.A2A in load_protocols(session, current_user.admin.tenant_id),
+    )
+
+
+@blueprint.post("/inboxes/<agent_id>/a2a/on")
+@permission_required(Permission.AGENTS_WRITE)
+def turn_on_a2a(session: Session, agent_id: str) -> Response:
+    """Publish the agent's card and accept A2A requests for it."""
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": True})
+    return redirect(url_for(".a2a", agent_id=agent.public_id), 303)
+
+
+@blueprint.post("/inboxes/<agent_id>/a2a/off")
+@permission_required(Permission.AGENTS_WRITE)
+def turn_off_a2a(session: Session, agent_id: str) -> Response:
+    """Make the agent's card and A2A endpoint return 404. Its events stay in the inbox."""
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": False})
+    return redirect(url_for(".a2a", agent_id=agent.public_id), 303)

@@ -18,7 +18,7 @@ from blueprints.console.common.guard import CSRF_FIELD, permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
+from blueprints.console.inboxes.event_list import MAX_VALUE_LENGTH, VERBATIM_FIELDS
 from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
 from blueprints.console.quarantine.jobs import start_job_once
 from restante.bulk import jobs

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -14,13 +16,13 @@ from blueprints.console.common.json_viewer import choose_message_bytes
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.sealed import seal, unseal
 from blueprints.console.common.user import current_user
-from blueprints.console.inboxes.waterfall import build_waterfall
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission
 from restante.reporting.conversations import (
     ACCESS_MINUTES,
     COUNT_CAP,
+    Message,
     open_conversation,
     read_conversation,
 )
@@ -31,6 +33,7 @@ blueprint = Blueprint("conversations", __name__)
 
 PAGE_SIZE = 25
 MAX_CORRELATION_ID_LENGTH = 128
+_MIN_BAR_PERCENT = 0.6
 
 
 @blueprint.get("/conversations")
@@ -96,3 +99,40 @@ def show_contents(session: Session) -> Response:
 
 def _parse_start(text: str) -> str | None:
     return text if decode_id(Prefix.EVENT, text) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Bar:
+    """A period. `kind` is `waiting` or `processing`, and the numbers are percent of the full width."""
+
+    kind: str
+    x: float
+    width: float
+
+
+@dataclass(frozen=True, slots=True)
+class Waterfall:
+    """The bars of each message, in the order of the messages, and the time that the width stands for."""
+
+    rows: list[list[Bar]]
+    span: timedelta
+
+
+def build_waterfall(messages: Sequence[Message], now: datetime) -> Waterfall:
+    """Place the messages between the first publish and the last end. An open message ends at `now`."""
+    origin = min(message.event.created_at for message in messages)
+    end = max(message.ended_at or now for message in messages)
+    span = max(end - origin, timedelta(milliseconds=1))
+
+    def place(kind: str, start: datetime, length: timedelta) -> Bar:
+        width = min(100, max(_MIN_BAR_PERCENT, 100 * (length / span)))
+        x = max(0, min(100 * ((start - origin) / span), 100 - width))
+        return Bar(kind, round(x, 2), round(width, 2))
+
+    rows = []
+    for message in messages:
+        bars = [place("waiting", message.available_at, message.measure_wait(now))]
+        if message.started_at and (processing := message.measure_processing(now)) is not None:
+            bars.append(place("processing", message.started_at, processing))
+        rows.append(bars)
+    return Waterfall(rows, span)

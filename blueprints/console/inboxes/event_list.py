@@ -1,9 +1,15 @@
-"""The tenant's event list, with its side panel, payload previews and payload search."""
+"""The tenant's event list, with its filters, side panel, payload previews and payload search.
+
+`templates/console/macros/filters.html` documents the filters.
+"""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from datetime import timedelta
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -12,21 +18,22 @@ from werkzeug import Response
 
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.common.filters import term
-from blueprints.console.common.forms import FormError, paging
+from blueprints.console.common.forms import INVALID_CHOICE, FormError, paging, parse_times
 from blueprints.console.common.guard import permission_required
-from blueprints.console.common.json_format import with_redaction_labels
+from blueprints.console.common.json_viewer import with_redaction_labels
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.sealed import seal, unseal
 from blueprints.console.common.user import current_user
-from blueprints.console.inboxes.event_filter import FILTER_FIELDS, ParsedFilter, parse_event_filter
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
+from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event, read_content
+from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_labels import load_labels
 from restante.reporting.event_search import (
     SCAN_LIMIT,
@@ -38,8 +45,16 @@ from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
 from restante.reporting.search_terms import list_recent_terms
+from restante.storage.clock import database_now
 from restante_server.extensions import app_state, run_transaction
 
+FILTER_FIELDS = (
+    *("inbox", "project", "state", "type", "sender", "correlation_id", "ordering_key", "cause"),
+    *("hours", "since", "until"),
+)
+MAX_VALUE_LENGTH = 320
+VERBATIM_FIELDS = ("correlation_id", "ordering_key")
+"""These may start or end with a space."""
 blueprint = Blueprint("event_list", __name__)
 
 PAGE_SIZE = 25
@@ -47,6 +62,72 @@ MAX_TEXT_LENGTH = 200
 PREVIEW_LENGTH = 240
 _PREVIEW_BYTES = 16 * PREVIEW_LENGTH
 _BEFORE_MATCH = 60
+
+
+@dataclass(frozen=True, slots=True)
+class ParsedFilter:
+    """The filter of the event list.
+
+    Attributes:
+        fields: The parameters that are set, as they appear in a URL.
+        names: The display names of the ids in `fields`.
+        errors: Errors by field. If there are any, the filter must not be used.
+    """
+
+    filter: EventFilter
+    fields: Mapping[str, str]
+    names: Mapping[str, str]
+    errors: Mapping[str, str]
+
+
+def _parse_filter(session: Session) -> ParsedFilter:
+    """Parse query parameters. An unknown inbox, project or sender matches no event."""
+    fields = {
+        name: (text if name in VERBATIM_FIELDS else text.strip())[:MAX_VALUE_LENGTH]
+        for name in FILTER_FIELDS
+        if (text := request.args.get(name, "")).strip()
+    }
+    if "since" in fields or "until" in fields:
+        fields.pop("hours", None)
+    tenant_id = current_user.admin.tenant_id
+    names = load_names(session, [fields.get("inbox"), fields.get("sender")])
+    recipient_id = project_id = None
+    if inbox := fields.get("inbox"):
+        recipient_id = (
+            decode_id(Prefix.AGENT, inbox)
+            if inbox in names
+            else find_agent_id_by_name(session, tenant_id, inbox)
+        ) or UNKNOWN_ID
+    if "project" in fields:
+        project = load_projects(session, tenant_id).get(fields["project"])
+        project_id = UNKNOWN_ID if project is None else project.id
+    times, errors = parse_times(fields, "since", "until")
+    since, until = times.get("since"), times.get("until")
+    if since and until and until <= since:
+        errors["until"] = "The end of the time range must be later than its start"
+    if fields.get("hours") in TIME_RANGES:
+        since = database_now(session) - timedelta(hours=int(fields["hours"]))
+    elif "hours" in fields:
+        errors["hours"] = INVALID_CHOICE
+    status = next((status for status in Status if status == fields.get("state")), None)
+    if "state" in fields and status is None:
+        errors["state"] = INVALID_CHOICE
+    if "cause" in fields and not re.fullmatch("[0-9a-f]{32}", fields["cause"]):
+        errors["cause"] = "Choose a cause on the Quarantine page"
+    sender = fields.get("sender")
+    event_filter = EventFilter(
+        recipient_id=recipient_id,
+        project_id=project_id,
+        status=status,
+        type=fields.get("type"),
+        sender=sender and names.get(sender, sender),
+        correlation_id=fields.get("correlation_id"),
+        ordering_key=fields.get("ordering_key"),
+        cause=fields.get("cause"),
+        since=since,
+        until=until,
+    )
+    return ParsedFilter(event_filter, fields, names, errors)
 
 
 def render_event_list(session: Session, **context: Any) -> Response:
@@ -128,10 +209,6 @@ def _read_parameters() -> dict[str, str]:
 
 def _build_list_url() -> str:
     return with_query(url_for("console.events.index"), _read_parameters())
-
-
-def _parse_filter(session: Session) -> ParsedFilter:
-    return parse_event_filter(session, current_user.admin.tenant_id, request.args)
 
 
 def _list_events(session: Session, parsed: ParsedFilter) -> EventPage:

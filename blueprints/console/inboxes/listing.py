@@ -1,4 +1,4 @@
-"""The list of inboxes, the page of one inbox, and pausing or disabling its agent."""
+"""The list of inboxes and its export, the page of one inbox, and pausing or disabling agents."""
 
 from __future__ import annotations
 
@@ -6,20 +6,30 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.forms import INVALID_CHOICE, paging, read_state_filter
+from blueprints.console.common.filters import plural
+from blueprints.console.common.forms import (
+    INVALID_CHOICE,
+    InvalidInput,
+    join_errors,
+    paging,
+    read_state_filter,
+)
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
+from blueprints.console.common.responses import attachment
 from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import render_agent_page
-from restante.accounts.agents import pause_agent
+from restante.accounts.agents import pause_agent, pause_agents
+from restante.audit.entries import Action
 from restante.inbox.deliver_now import load_failed_claims
 from restante.inbox.runs import list_costs
 from restante.lifecycle import Status
@@ -28,8 +38,10 @@ from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import list_waits
+from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
 
 blueprint = Blueprint("inboxes", __name__)
@@ -49,6 +61,13 @@ STATE_LABELS = {
 }
 DEFAULT_SORT = inboxes.InboxSort.PENDING
 """The fullest inboxes come first by default."""
+MAX_EXPORTED_AGENTS = 10_000
+_COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
+EXPORT_COLUMNS = (
+    *("agent_id", "name", "status", "paused", "projects"),
+    *_COUNTED,
+    *("oldest_pending_at", "last_seen_at"),
+)
 
 
 @blueprint.get("/inboxes")
@@ -241,4 +260,67 @@ def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
         sort=args.get("sort", DEFAULT_SORT, type=inboxes.InboxSort),
         reverse=args.get("order") == "back",
         errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
+    )
+
+
+@blueprint.post("/inboxes/pause")
+@permission_required(Permission.AGENTS_WRITE)
+def pause_selected(session: Session) -> Response:
+    """Pause the selected agents."""
+    return _set_paused(session, paused=True)
+
+
+@blueprint.post("/inboxes/resume")
+@permission_required(Permission.AGENTS_WRITE)
+def resume_selected(session: Session) -> Response:
+    """Resume the selected agents."""
+    return _set_paused(session, paused=False)
+
+
+def _set_paused(session: Session, *, paused: bool) -> Response:
+    """Change the agents, and return to the page of the list that the form's URL describes."""
+    query, agent_ids = parse_inbox_query(request.args), set(request.form.getlist("agent"))
+    page = request.args.get("page")
+    if not 0 < len(agent_ids) <= INBOXES_PER_PAGE:
+        detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
+        raise InvalidInput(detail, title="No agents selected", back_url=query.url(page))
+    count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
+    inboxes = plural(count, "inbox", "inboxes")
+    if count:
+        note = "A paused inbox still receives events, but its agent cannot claim them."
+        flash(f"Paused {inboxes}. {note}" if paused else f"Resumed {inboxes}.")
+    return redirect(query.url(page), 303)
+
+
+@blueprint.post("/inboxes/export")
+@permission_required(Permission.EVENTS_READ)
+def export(session: Session) -> Response:
+    """Return the agents that match the filter as CSV. This is a POST because it is audited."""
+    admin, query = current_user.admin, parse_inbox_query(request.args)
+    if query.errors:
+        raise InvalidInput(join_errors(query.errors), back_url=query.url())
+    inboxes, more = query.load_page(session, limit=MAX_EXPORTED_AGENTS, token=None)
+    if more:
+        detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
+        raise InvalidInput(detail, title="Too many agents", back_url=query.url())
+    projects = load_granted_projects(session, inboxes)
+    rows = [_format_row(inbox, projects[inbox.agent.id]) for inbox in inboxes]
+    reason = f"Agents exported: {len(rows)}"
+    admin.record(session, Action.AGENT_EXPORT, reason=reason)
+    return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
+
+
+def _format_row(inbox: InboxOverview, projects: list[str]) -> str:
+    agent, counts = inbox.agent, (inbox.counts[status] for status in _COUNTED)
+    return format_csv_row(
+        (
+            agent.public_id,
+            agent.name,
+            agent.status,
+            "true" if agent.paused else "false",
+            " ".join(projects),
+            *(f"{INBOX_COUNT_CAP}+" if count > INBOX_COUNT_CAP else str(count) for count in counts),
+            format_timestamp(inbox.oldest_pending_at),
+            format_timestamp(agent.last_seen_at),
+        )
     )

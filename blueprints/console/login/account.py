@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from urllib.parse import urlsplit
 
 from flask import Blueprint, redirect, request, url_for
@@ -10,17 +11,21 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.guard import login_required, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from restante.member_notifications.channels import find_channel
+from restante.errors import RateLimited, ValidationFailed
+from restante.member_notifications.channels import delete_channel, find_channel, save_channel
+from restante.member_notifications.messages import UNREACHABLE
+from restante.member_notifications.notifier import TESTS_PER_MINUTE, record_test
 from restante.members.links import create_device_link
 from restante.members.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.members.sessions import list_sessions, revoke_all_sessions, revoke_session
+from restante.permissions.roles import Permission
 from restante_server.config import is_loopback
-from restante_server.extensions import app_state
+from restante_server.extensions import app_state, make_member_notifier, run_transaction
 
 blueprint = Blueprint("account", __name__)
 
@@ -91,3 +96,50 @@ def _draw_qr_code(text: str) -> Markup:
         light="#fff", omitsize=True, svgclass=None, lineclass=None
     )
     return Markup(svg)  # noqa: S704 - the SVG has only paths, and none of the text
+
+
+@blueprint.post("/account/notifications")
+@permission_required(Permission.EVENTS_READ)
+def save_notifications(session: Session) -> ResponseReturnValue:
+    """Save the URL, the format and the token. They are secrets, so the form is never a draft."""
+    settings = app_state().settings
+    try:
+        save_channel(
+            session,
+            current_user.member,
+            message_format=request.form.get("format", ""),
+            url=request.form.get("url", "").strip(),
+            token=request.form.get("token", "").strip(),
+            policy=settings.egress_policy,
+            secret_keys=settings.secret_keys,
+            audit=current_user.origin,
+        )
+    except ValidationFailed as error:
+        return render_account(session, FormError(errors=field_errors(error)))
+    return redirect(url_for(".index", _anchor="notifications"), 303)
+
+
+@blueprint.post("/account/notifications/test")
+@permission_required(Permission.EVENTS_READ, own_transactions=True)
+def send_test_notification() -> ResponseReturnValue:
+    """Send a test message, and show the result."""
+    state, member, started = app_state(), current_user.member, time.monotonic()
+    notifier = make_member_notifier(state.database, state.settings, state.egress)
+    try:
+        with state.challenger.acquire_slot(member.tenant_id or member.id, member.id):
+            channel, error = notifier.send_test(member)
+            if error == UNREACHABLE:
+                state.challenger.pad_failure_time(started)
+    except RateLimited:
+        errors = {"test": f"You can send {TESTS_PER_MINUTE} tests a minute. Wait, then try again."}
+        return run_transaction(lambda s: render_account(s, FormError(errors=errors, status=429)))
+    run_transaction(lambda session: record_test(session, channel, error))
+    return redirect(url_for(".index", _anchor="notifications"), 303)
+
+
+@blueprint.post("/account/notifications/delete")
+@permission_required(Permission.EVENTS_READ)
+def turn_off_notifications(session: Session) -> Response:
+    """Delete the URL and the token."""
+    delete_channel(session, current_user.member, audit=current_user.origin)
+    return redirect(url_for(".index", _anchor="notifications"), 303)

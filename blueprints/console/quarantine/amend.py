@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common import forms
 from blueprints.console.common.guard import permission_required
-from blueprints.console.common.json_format import format_json
+from blueprints.console.common.json_viewer import format_json
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user

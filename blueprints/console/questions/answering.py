@@ -15,7 +15,7 @@ from werkzeug import Response
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common.forms import FormError, field_errors
 from blueprints.console.common.guard import is_background_request, permission_required
-from blueprints.console.common.json_format import format_json
+from blueprints.console.common.json_viewer import format_json
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from blueprints.console.questions import proposals

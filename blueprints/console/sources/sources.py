@@ -1,7 +1,10 @@
-"""Sources, which turn webhooks into events: their health, set-up and settings.
+"""Sources, which turn webhooks into events: their health, set-up, settings and signing secret.
 
-These forms have no field for the secret, so they can be saved during re-authentication. The secret
-is generated with the source, unless the provider may issue its own (see `source_secrets`).
+The settings forms have no field for the secret, so they can be saved during re-authentication. The
+secret is generated with the source and shown once, unless the provider may issue its own.
+
+The secret's page asks for re-authentication before the member pastes one. A submitted secret is
+never saved in a draft or shown again.
 """
 
 from __future__ import annotations
@@ -21,14 +24,18 @@ from blueprints.console.common.edit_form import (
     LinesField,
     TextField,
 )
-from blueprints.console.common.forms import FormError, paging
+from blueprints.console.common.forms import FormError, field_errors, paging
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.new_secrets import redirect_with_secret
+from blueprints.console.common.new_secrets import (
+    create_secret_once,
+    redirect_with_secret,
+    take_secret,
+)
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from restante.accounts.names import find_agent_id_by_name
-from restante.errors import RecipientRefused, RestanteError
+from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
 from restante.models.sources import REFUSALS, Scheme, Source
 from restante.permissions.roles import Permission
@@ -140,7 +147,7 @@ def create(session: Session) -> Response:
     if (source := form.create(add)) is None:
         return _render_form(session, form)
     if secret is not None:
-        url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")
+        url = url_for(".edit_secret", source_id=source.public_id, new="secret")
         return redirect_with_secret(session, url, secret)
     return redirect(url_for(".show", source_id=source.public_id), 303)
 
@@ -225,4 +232,69 @@ def _render_form(session: Session, form: SourceForm, source: Source | None = Non
         schemes=list(Scheme),
         selected_scheme=request.values.get("scheme", type=Scheme) or Scheme.GITHUB,
         projects=load_slugs(session),
+    )
+
+
+@blueprint.get("/sources/<source_id>/secret")
+@permission_required(Permission.SOURCES_WRITE)
+def edit_secret(session: Session, source_id: str) -> ResponseReturnValue:
+    """Show the form that sets or replaces the secret, or the secret that was just generated."""
+    source = manage.get_source(session, current_user.admin, source_id)
+    if (secret := take_secret(session)) is None:
+        return _render_secret_form(source)
+    return render_template(
+        "console/sources/source_secret_shown.html",
+        source=source,
+        secret=secret,
+        url=source.build_url(app_state().settings.public_url),
+    )
+
+
+@blueprint.post("/sources/<source_id>/secret")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Save secret")
+def update_secret(session: Session, source_id: str) -> Response:
+    """Save the pasted secret. If there is none and the provider allows it, generate one."""
+    source = manage.get_source(session, current_user.admin, source_id)
+    secret = request.form.get("secret", "").strip()
+    if not secret and source.scheme in CHOSEN_SECRET_SCHEMES:
+        url = url_for(".edit_secret", source_id=source.public_id, new="secret")
+        return create_secret_once(session, url, lambda: _generate_secret(session, source))
+    try:
+        _save_secret(session, source, secret)
+    except ValidationFailed as error:
+        message = f"The secret {field_errors(error)['secret']}"
+        return _render_secret_form(source, FormError(errors={"secret": message}))
+    return redirect(url_for(".show", source_id=source_id), 303)
+
+
+@blueprint.post("/sources/<source_id>/revoke-old-secrets")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Revoke old secret")
+def revoke_old_secrets(session: Session, source_id: str) -> Response:
+    """Stop accepting the secrets that have been replaced."""
+    manage.update_source(
+        session, current_user.admin, app_state().source_secrets, source_id, revoke_old_secrets=True
+    )
+    return redirect(url_for(".show", source_id=source_id), 303)
+
+
+def _generate_secret(session: Session, source: Source) -> str:
+    secret = generate_secret(source.scheme)
+    _save_secret(session, source, secret)
+    return secret
+
+
+def _save_secret(session: Session, source: Source, secret: str) -> None:
+    admin, secrets = current_user.admin, app_state().source_secrets
+    revoke = request.form.get("revoke_old") == "yes"
+    manage.update_source(
+        session, admin, secrets, source.public_id, secret=secret, revoke_old_secrets=revoke
+    )
+
+
+def _render_secret_form(source: Source, error: FormError | None = None) -> Response:
+    return render_form(
+        "console/sources/source_secret.html",
+        error=error,
+        source=source,
+        can_generate=source.scheme in CHOSEN_SECRET_SCHEMES,
     )

@@ -13,7 +13,7 @@ from typing import Any
 from blueprints.api_common.auth import audit_denial
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.json_rpc import InvalidParams
-from blueprints.mcp.tools import asking, inbox, memory, publishing, rooms, settling
+from blueprints.mcp.tools import inbox, memory, outcomes, publishing, rooms, settling
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.continuations import CONTENT_TOOLS, read_more
@@ -58,7 +58,7 @@ TOOLS = {
         Tool(settling.release, Effect.ENDS),
         Tool(settling.reject, Effect.ENDS),
         Tool(publishing.publish, Effect.ADDS),
-        Tool(asking.ask, Effect.ADDS),
+        Tool(outcomes.ask, Effect.ADDS),
         Tool(rooms.room_post, Effect.ADDS),
         *CONTENT_TOOLS.values(),
         Tool(memory.memory_put, Effect.OVERWRITES),

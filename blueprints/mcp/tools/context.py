@@ -10,8 +10,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import call_endpoint
 from blueprints.api_common.fields import QUERY_INT, ClaimId, Consumer, QueryModel, Slug
-from blueprints.api_common.internal import call_endpoint
 from blueprints.api_common.parsing import read_query
 from blueprints.api_common.raw_json import RawJson
 from blueprints.mcp.tools.errors import ToolFailure

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from blueprints.api_common import parsing
-from blueprints.console.common.json_format import MAX_INDENTED, format_json
+from blueprints.console.common.json_viewer import MAX_INDENTED, format_json
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
 from restante.auth.signatures.base import join_header_lines
 

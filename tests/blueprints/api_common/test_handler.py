@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Handler
 from blueprints.api_common.fields import EmptyRequest, ListQuery, RequestModel
-from blueprints.api_common.handler import Handler
 from blueprints.api_common.responses import ResponseModel
 
 

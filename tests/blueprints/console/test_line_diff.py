@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from blueprints.console.common.json_format import format_json
+from blueprints.console.common.json_viewer import format_json
 from blueprints.console.quarantine.line_diff import (
     MAX_COMPARISONS,
     MAX_LINES,

@@ -6,8 +6,7 @@ import json
 
 import pytest
 
-from blueprints.console.common.json_format import format_json
-from blueprints.console.common.json_viewer import MAX_TREE_BYTES
+from blueprints.console.common.json_viewer import MAX_TREE_BYTES, format_json
 from blueprints.console.quarantine.amend import validate_json
 from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs

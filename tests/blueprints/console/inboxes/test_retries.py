@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from blueprints.console.inboxes import listing, retries
+from blueprints.console.inboxes import leases, listing
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.support.world import Caller, World, verbs
@@ -84,8 +84,8 @@ def test_retry_all_ends_only_the_delays_of_failures(
 def test_retry_all_works_in_bounded_steps(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retries, "EVENTS_PER_TRANSACTION", 2)
-    monkeypatch.setattr(retries, "EVENTS_PER_REQUEST", 4)
+    monkeypatch.setattr(leases, "EVENTS_PER_TRANSACTION", 2)
+    monkeypatch.setattr(leases, "EVENTS_PER_REQUEST", 4)
     for _ in range(5):
         bob.publish(alice)
     release_all(alice, error=ERROR)
