@@ -35,14 +35,8 @@ from pydantic_settings import (
 from restante.accounts.origins import parse_origins
 from restante.accounts.tenants import MAX_PENDING
 from restante.context import SessionTimeouts
+from restante.egress import policy
 from restante.egress.connection import create_tls_context, parse_proxy
-from restante.egress.policy import (
-    Policy,
-    parse_allowlist,
-    parse_issuer,
-    parse_own_hosts,
-    parse_ports,
-)
 from restante.members import oidc_settings
 from restante.operations.instance_dir import (
     SECRET_FILE,
@@ -76,9 +70,9 @@ _PARSERS: dict[str, Callable[[str], object]] = {
     "oidc_email_claim": oidc_settings.parse_email_claims,
     "oidc_required_claims": oidc_settings.parse_required_claims,
     "mcp_allowed_origins": parse_origins,
-    "egress_allow": parse_allowlist,
-    "egress_own": partial(parse_own_hosts, ""),
-    "egress_ports": parse_ports,
+    "egress_allow": policy.parse_allowlist,
+    "egress_own": partial(policy.parse_own_hosts, ""),
+    "egress_ports": policy.parse_ports,
     "egress_proxy": parse_proxy,
 }
 """Parsers for settings that are stored as text. They run at startup to report errors early."""
@@ -175,13 +169,13 @@ class Settings(BaseSettings):
         return tuple(key for key in keys if key)
 
     @property
-    def egress_policy(self) -> Policy:
+    def egress_policy(self) -> policy.Policy:
         """The policy that limits where outbound requests may go."""
-        return Policy(
-            ports=parse_ports(self.egress_ports),
-            allowlist=parse_allowlist(self.egress_allow),
-            own=parse_own_hosts(self.public_url, self.egress_own),
-            issuer=parse_issuer(self.oidc_issuer),
+        return policy.Policy(
+            ports=policy.parse_ports(self.egress_ports),
+            allowlist=policy.parse_allowlist(self.egress_allow),
+            own=policy.parse_own_hosts(self.public_url, self.egress_own),
+            issuer=policy.parse_issuer(self.oidc_issuer),
         )
 
     @property

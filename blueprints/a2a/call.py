@@ -11,7 +11,7 @@ from flask import Response
 from sqlalchemy.orm import Session
 
 from blueprints.a2a import legacy
-from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common import ApiRequest, ApiResponse
 from blueprints.api_common.json_rpc import Message
 from restante.a2a.agents import Channel, open_channel
 from restante.a2a.errors import A2AError

@@ -18,9 +18,9 @@ from blueprints.a2a.call import A2ACall, ResponseEncoder, serialize_error
 from blueprints.a2a.methods import METHODS
 from blueprints.a2a.stream import build_frame
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE
-from blueprints.api_common import json_rpc
+from blueprints.api_common import ApiResponse, json_rpc
 from blueprints.api_common.auth import PUBLISH_ACCESS, requires
-from blueprints.api_common.call import LATENCY_START_KEY, ApiResponse
+from blueprints.api_common.call import LATENCY_START_KEY
 from blueprints.api_common.json_rpc import authenticate
 from blueprints.api_common.problems import UnsupportedMediaType
 from restante.a2a.agents import get_agent, open_channel

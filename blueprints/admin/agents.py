@@ -11,9 +11,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import schemas
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common import ApiRequest, Router, schemas
+from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import JSON_INT, ListQuery, RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
 from blueprints.api_common.responses import NextPageToken, PublicId, ResponseModel, UtcTimestamp

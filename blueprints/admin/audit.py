@@ -9,9 +9,7 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import schemas
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, Router, schemas
 from blueprints.api_common.fields import ListQuery, Timestamp
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.accounts.names import find_agent_id_by_name

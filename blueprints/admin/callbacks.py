@@ -12,7 +12,7 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common.call import ApiRequest
+from blueprints.api_common import ApiRequest, Router
 from blueprints.api_common.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
     CallbackAttemptList,
@@ -20,7 +20,7 @@ from blueprints.api_common.callback_schemas import (
     TenantCallback,
     attempts_endpoint,
 )
-from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel
 from restante.callbacks import callbacks

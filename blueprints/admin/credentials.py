@@ -8,11 +8,9 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import responses, schemas
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, Router, responses, run_once, schemas
 from blueprints.api_common.fields import ListQuery, RequestModel
-from blueprints.api_common.idempotency import reject_idempotency_key, run_once
+from blueprints.api_common.idempotency import reject_idempotency_key
 from restante.auth.credentials import (
     MAX_PUBLIC_KEYS,
     add_key,

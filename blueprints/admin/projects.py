@@ -8,17 +8,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, Router, responses, run_once
 from blueprints.api_common.fields import JSON_INT, Backoff, ListQuery, RequestModel, Slug
-from blueprints.api_common.idempotency import run_once
-from blueprints.api_common.responses import (
-    NextPageToken,
-    PageItems,
-    PublicId,
-    ResponseModel,
-    UtcTimestamp,
-)
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
 from restante.errors import LimitReached
@@ -75,10 +66,10 @@ class UpdateProjectRequest(RequestModel):
     backoff: Backoff | None = Field(default=None, description=_BACKOFF_DESCRIPTION)
 
 
-class Project(ResponseModel):
+class Project(responses.ResponseModel):
     """A project of the tenant."""
 
-    project_id: PublicId
+    project_id: responses.PublicId
     slug: str
     on_quarantine: _OnQuarantine = Field(
         description="Whether an ordering key continues (`skip`) or waits (`hold`) after one of "
@@ -88,14 +79,14 @@ class Project(ResponseModel):
     keep_payload_seconds: int = Field(description=_KEEP_PAYLOAD_DESCRIPTION)
     max_attempts: int | None = Field(description=_MAX_ATTEMPTS_DESCRIPTION)
     backoff: Backoff | None = Field(description=_BACKOFF_DESCRIPTION)
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
 
 
-class ProjectList(ResponseModel):
+class ProjectList(responses.ResponseModel):
     """A page of projects, sorted by slug."""
 
-    projects: PageItems[Project]
-    next_page_token: NextPageToken
+    projects: responses.PageItems[Project]
+    next_page_token: responses.NextPageToken
 
 
 PROJECT_EXAMPLE: dict[str, Any] = {

@@ -15,10 +15,7 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import fields, schemas
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id

@@ -9,18 +9,10 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin.agents import ClientsQuery, Grants, Name, Status, build_state_endpoint
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import schemas
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common import ApiRequest, Router, responses, schemas
+from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
-from blueprints.api_common.responses import (
-    NextPageToken,
-    PageItems,
-    PublicId,
-    ResponseModel,
-    UtcTimestamp,
-)
 from restante.accounts.clients import read_client
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
@@ -43,21 +35,21 @@ class CreateServiceRequest(RequestModel):
     )
 
 
-class CreateServiceResponse(ResponseModel):
+class CreateServiceResponse(responses.ResponseModel):
     """The new service and its client secret, which is returned only once."""
 
-    service_id: PublicId
-    client_id: PublicId
+    service_id: responses.PublicId
+    client_id: responses.PublicId
     client_secret: str
 
 
-class Service(ResponseModel):
+class Service(responses.ResponseModel):
     """A service of the tenant."""
 
-    service_id: PublicId
+    service_id: responses.PublicId
     name: str
     status: Status
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
 
 
 class ServiceDetail(Service):
@@ -66,11 +58,11 @@ class ServiceDetail(Service):
     scopes: list[str]
 
 
-class ServiceList(ResponseModel):
+class ServiceList(responses.ResponseModel):
     """A page of services, sorted by name."""
 
-    services: PageItems[Service]
-    next_page_token: NextPageToken
+    services: responses.PageItems[Service]
+    next_page_token: responses.NextPageToken
 
 
 _SERVICE_EXAMPLE: dict[str, Any] = {

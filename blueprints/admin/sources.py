@@ -8,19 +8,9 @@ from pydantic import AliasPath, BaseModel, ConfigDict, Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, Router, responses, run_once, schemas
 from blueprints.api_common.auth import any_of
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import AgentAddress, ListQuery, RequestModel, Slug
-from blueprints.api_common.idempotency import run_once
-from blueprints.api_common.responses import (
-    NextPageToken,
-    PageItems,
-    PublicId,
-    ResponseModel,
-    UtcTimestamp,
-)
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
 from restante.models.sources import Outcome, Scheme
@@ -125,17 +115,17 @@ class UpdateSourceRequest(SourceOptions, _UpdateFields):
     """Changes to a source. Omitted fields are unchanged."""
 
 
-class DeliveryCount(ResponseModel):
+class DeliveryCount(responses.ResponseModel):
     """The deliveries that had one outcome."""
 
     count: int = Field(validation_alias="deliveries")
-    last_at: UtcTimestamp | None
+    last_at: responses.UtcTimestamp | None
     last_detail: str | None = Field(
         description="The event type of the last delivery, or the error with which it was refused."
     )
 
 
-class DeliveryCounts(ResponseModel):
+class DeliveryCounts(responses.ResponseModel):
     """A source's deliveries since its creation, by outcome."""
 
     accepted: DeliveryCount = Field(description="Published as events.")
@@ -148,8 +138,8 @@ class DeliveryCounts(ResponseModel):
     inbox_full: DeliveryCount = Field(description="Refused because an inbox was full.")
 
 
-class _SourceFields(ResponseModel):
-    source_id: PublicId
+class _SourceFields(responses.ResponseModel):
+    source_id: responses.PublicId
     url: str = Field(description="The URL to give to the provider.")
     name: str
     project: str = Field(validation_alias=AliasPath("project", "slug"))
@@ -162,22 +152,22 @@ class Source(SourceOptions, _SourceFields):
 
     model_config = ConfigDict(json_schema_serialization_defaults_required=True)
 
-    old_secret_expires_at: UtcTimestamp | None = Field(
+    old_secret_expires_at: responses.UtcTimestamp | None = Field(
         description="When the last replaced secret expires. Null if only the current one is valid."
     )
     deliveries: DeliveryCounts = Field(validation_alias="counts")
-    created_at: UtcTimestamp
-    updated_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
+    updated_at: responses.UtcTimestamp
 
 
-class SourceList(ResponseModel):
+class SourceList(responses.ResponseModel):
     """A page of sources, sorted by name."""
 
-    sources: PageItems[Source]
-    next_page_token: NextPageToken
+    sources: responses.PageItems[Source]
+    next_page_token: responses.NextPageToken
 
 
-class DeletedSource(ResponseModel):
+class DeletedSource(responses.ResponseModel):
     """The source that was deleted."""
 
     source_id: str

@@ -8,8 +8,7 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, Router
 from blueprints.api_common.fields import JSON_INT, RequestModel
 from blueprints.api_common.responses import PublicId, ResponseModel
 from restante.accounts.origins import MAX_ORIGINS

@@ -12,16 +12,14 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, Router, schemas
 from blueprints.api_common.auth import describe_route, own_agent
-from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.callback_schemas import (
     CALLBACK_EXAMPLE,
     Callback,
     CallbackAttemptList,
     attempts_endpoint,
 )
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import JSON_INT, ListQuery, RequestModel, Slug
 from blueprints.api_common.idempotency import hash_request, reject_idempotency_key
 from blueprints.api_common.parsing import idempotency_key

@@ -19,11 +19,8 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.settle import AttemptError, SettleRequest, SettleResult, settle_then_claim
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.parsing import traceparent
 from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
 from restante.errors import CursorGone

@@ -9,11 +9,9 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.read import QueryProjects
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import Access, own_agent
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import NO_STORE, REVALIDATE_HEADERS, ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common.call import NO_STORE, REVALIDATE_HEADERS
 from blueprints.api_common.parsing import RAW_FIELDS, read_precondition
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante import errors

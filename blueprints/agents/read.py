@@ -14,10 +14,9 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
-from blueprints.api_common.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common.call import REVALIDATE_HEADERS
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
 from restante.ids import Prefix, parse_id

@@ -33,11 +33,10 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse, Settled
-from blueprints.api_common.endpoint import Router, grouped, run_as_caller
+from blueprints.api_common.call import Settled
+from blueprints.api_common.endpoint import grouped, run_as_caller
 from blueprints.api_common.middleware import find_event_traceparent
 from blueprints.api_common.problems import serialize_problem
 from blueprints.api_common.raw_json import RawJson

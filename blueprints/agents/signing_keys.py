@@ -8,10 +8,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, Router, schemas
 from blueprints.api_common.auth import Access
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
 from blueprints.api_common.responses import OptionalText, PublicId, ResponseModel, UtcTimestamp

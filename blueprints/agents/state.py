@@ -9,10 +9,9 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, MemoryEntry
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, ApiResponse, Router, schemas
 from blueprints.api_common.auth import own_agent
-from blueprints.api_common.call import ApiRequest, ApiResponse, GzippedResponse, accepts_gzip
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common.call import GzippedResponse, accepts_gzip
 from blueprints.api_common.fields import PageToken, QueryLimit, QueryModel
 from blueprints.api_common.responses import NextPageToken, ResponseModel
 from restante.coordination.state import read_state

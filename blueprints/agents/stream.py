@@ -19,19 +19,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common.auth import (
-    authenticate_claims,
-    check_signature,
-    confirm_now,
-    identify,
-    is_signed,
-    own_agent,
-    requires,
-    resolve_own_agent,
-)
+from blueprints.api_common import ApiRequest, Router, auth
 from blueprints.api_common.body_limits import SMALL_BODY_BYTES
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import QueryCursor, QueryModel
 from blueprints.api_common.idempotency import reject_idempotency_key
 from blueprints.api_common.parsing import read_content, read_query
@@ -61,7 +50,7 @@ NOTIFICATION_GAP_SECONDS = 0.02
 """The minimum time between a stream's notifications. Those that arrive sooner are merged."""
 RETRY_MS = (2_000, 10_000)
 
-ACCESS = own_agent(ScopeAction.READ)
+ACCESS = auth.own_agent(ScopeAction.READ)
 _HEARTBEAT = b"event: heartbeat\ndata: {}\n\n"
 _REVOKED = b"event: revoked\ndata: {}\n\n"
 
@@ -75,7 +64,7 @@ class StreamTicket(ResponseModel):
 
 @router.post(
     "/subscribe-tickets",
-    access=own_agent(ScopeAction.READ),
+    access=auth.own_agent(ScopeAction.READ),
     summary="Create a stream ticket",
     description="Creates a ticket for a browser's `EventSource`, which cannot send an "
     "`Authorization` header. Pass it to `GET /api/v1/agents/{agent_id}/subscribe?ticket=` within "
@@ -113,7 +102,7 @@ def _authenticate_subscriber(http_request: Request, agent_id: str) -> tuple[Call
     """
     ticket = http_request.args.get(TICKET_PARAMETER)
     if ticket is None:
-        return identify(http_request), None
+        return auth.identify(http_request), None
     if (
         http_request.environ.get("HTTP_AUTHORIZATION", "").strip()
         or "access_token" in http_request.args
@@ -126,7 +115,7 @@ def _authenticate_subscriber(http_request: Request, agent_id: str) -> tuple[Call
     claims = state.database.run(lambda session: find_ticket(session, recipient_id, ticket))
     if claims is None:
         raise Unauthenticated("ticket", presented=True)
-    return authenticate_claims(http_request, claims), ticket
+    return auth.authenticate_claims(http_request, claims), ticket
 
 
 class SubscribeQuery(QueryModel):
@@ -199,17 +188,17 @@ class FrameIterator:
 
 
 @agents.get("/subscribe")
-@requires(ACCESS)
+@auth.requires(ACCESS)
 def subscribe(agent_id: str) -> Response:
     """Open an agent's SSE stream."""
     state = app_state()
     caller, ticket = _authenticate_subscriber(request, agent_id)
-    if is_signed(request.environ):
-        check_signature(request, caller, lambda: read_content(request, SMALL_BODY_BYTES))
-    confirm_now(caller)
+    if auth.is_signed(request.environ):
+        auth.check_signature(request, caller, lambda: read_content(request, SMALL_BODY_BYTES))
+    auth.confirm_now(caller)
     claims, principal = caller.claims, caller.principal
     path = {"agent_id": agent_id}
-    resolve_own_agent(principal, path)
+    auth.resolve_own_agent(principal, path)
     ACCESS.authorize(principal, path)
     query = read_query(request, SubscribeQuery)
     if request.method == "HEAD":

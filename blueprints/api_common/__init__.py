@@ -23,3 +23,10 @@ one transaction, after the request has been authorized and validated. To fail, i
 `RestanteError`, which `problems` renders. The endpoint appears in the OpenAPI document with the
 handler's name as its operation id, and with the models' class names as schema names.
 """
+
+from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common.call import ApiRequest, ApiResponse
+from blueprints.api_common.endpoint import Router
+from blueprints.api_common.idempotency import run_once
+
+__all__ = ["ApiRequest", "ApiResponse", "BodyLimit", "Router", "run_once"]

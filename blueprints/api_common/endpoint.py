@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from time import perf_counter
-from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, TypedDict, TypeVar, Unpack, get_args, get_origin, get_type_hints
 from urllib.parse import urlencode
 
 import orjson
@@ -22,43 +22,17 @@ from flask import Blueprint, Request, Response, current_app, request
 from pydantic import BaseModel, ValidationError
 from sqlalchemy.orm import Session
 
-from blueprints.api_common.auth import (
-    Access,
-    check_signature,
-    check_unsigned,
-    confirm_now,
-    identify,
-    is_signed,
-    requires,
-    resolve_own_agent,
-    use_up_nonce,
-)
+from blueprints.api_common import auth, parsing
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import JSON, LATENCY_START_KEY, ApiRequest, ApiResponse, request_id
 from blueprints.api_common.fields import EmptyRequest, QueryModel
 from blueprints.api_common.idempotency import REPLAY_HEADERS
 from blueprints.api_common.long_polling import long_poll, wait_for_outcome
 from blueprints.api_common.middleware import PUBLISHED_KEY, find_event_traceparent, record_published
-from blueprints.api_common.parsing import (
-    CONTENT_KEY,
-    check_unused_body,
-    has_no_body,
-    peek_project,
-    read_body,
-    read_bytes,
-    read_content,
-    read_query,
-)
 from blueprints.api_common.responses import ResponseModel
+from restante import errors
 from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
-from restante.errors import (
-    InsufficientScope,
-    OutcomeUnknown,
-    Overloaded,
-    RestanteError,
-    ValidationFailed,
-)
 from restante.notifications.presence import Activity
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
@@ -74,6 +48,14 @@ BYTES_PER_EVENT = 4096
 _ENDPOINT_ATTRIBUTE = "restante_endpoint"
 
 
+class _Defaults(TypedDict, total=False):
+    tag: str
+    access: auth.Access
+    problems: tuple[type[errors.RestanteError], ...]
+    conditional: bool
+    delivery: bool
+
+
 class Router:
     """Declares related endpoints of a blueprint: `@router.get(rule, ...)`.
 
@@ -81,7 +63,7 @@ class Router:
     arguments are their defaults.
     """
 
-    def __init__(self, blueprint: Blueprint, **defaults: Any) -> None:
+    def __init__(self, blueprint: Blueprint, **defaults: Unpack[_Defaults]) -> None:
         self.get = partial(Endpoint, blueprint, "GET", **defaults)
         self.post = partial(Endpoint, blueprint, "POST", **defaults)
         self.put = partial(Endpoint, blueprint, "PUT", **defaults)
@@ -106,7 +88,7 @@ class Endpoint:
     method: str
     rule: str
     _: KW_ONLY
-    access: Access
+    access: auth.Access
     tag: str
     summary: str
     description: str
@@ -121,7 +103,7 @@ class Endpoint:
     # Treat a missing body as {}. If the handler takes no `body`, only {} is accepted.
     body_optional: bool = False
     # The errors to document, besides those of every endpoint, body and page token.
-    problems: tuple[type[RestanteError], ...] = ()
+    problems: tuple[type[errors.RestanteError], ...] = ()
     # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
     awaited_id: Callable[[ApiRequest], bytes | None] | None = None
     # The handler reads the Idempotency-Key header.
@@ -146,7 +128,7 @@ class Endpoint:
         """Register the decorated function as the handler, under the blueprint's prefix and `rule`."""
         self.handler = Handler(function, self.status)
         self.body = self.handler.body or (EmptyRequest if self.body_optional else None)
-        view = requires(self.access)(_build_view(self))
+        view = auth.requires(self.access)(_build_view(self))
         setattr(view, _ENDPOINT_ATTRIBUTE, self)
         name = self.name or function.__name__
         self.blueprint.add_url_rule(self.rule, name, view, methods=[self.method])
@@ -168,12 +150,12 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
     def view(**path: str) -> Response:
         http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
         http_request.environ[LATENCY_START_KEY] = perf_counter()
-        call = ApiRequest(http_request, identify(http_request), path)
-        if not is_signed(http_request.environ):
+        call = ApiRequest(http_request, auth.identify(http_request), path)
+        if not auth.is_signed(http_request.environ):
             return respond(call)
         limit = endpoint.body_limit.size(app_state().settings)
-        read = partial(read_content, http_request, limit)
-        check_signature(http_request, call.caller, read, defer_nonce=endpoint.grouped)
+        read = partial(parsing.read_content, http_request, limit)
+        auth.check_signature(http_request, call.caller, read, defer_nonce=endpoint.grouped)
         with _using_up_nonce(call.caller):
             return respond(call)
 
@@ -183,12 +165,12 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
         app_state().rate_limiter.acquire(call.principal.id)
         try:
             if defaults is None or http_request.environ.get("QUERY_STRING"):
-                call.query = read_query(http_request, query)
+                call.query = parsing.read_query(http_request, query)
             else:
                 call.query = defaults
             _load_body(endpoint, call)
-        except RestanteError:
-            if confirm_now(call.caller):
+        except errors.RestanteError:
+            if auth.confirm_now(call.caller):
                 _authorize(endpoint, call)
             raise
         return run(endpoint, call).to_flask()
@@ -201,14 +183,16 @@ def _using_up_nonce(caller: Caller) -> Iterator[None]:
     """Store the nonce if the block has not committed it. For a replay, replace the block's error."""
     try:
         yield
-    except OutcomeUnknown:
-        with suppress(RestanteError):  # The nonce may be there because the commit has succeeded.
-            use_up_nonce(caller)
+    except errors.OutcomeUnknown:
+        with suppress(
+            errors.RestanteError
+        ):  # The nonce may be there because the commit has succeeded.
+            auth.use_up_nonce(caller)
         raise
     except Exception:
-        use_up_nonce(caller)
+        auth.use_up_nonce(caller)
         raise
-    use_up_nonce(caller)
+    auth.use_up_nonce(caller)
 
 
 def _run_or_wait(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
@@ -226,14 +210,14 @@ def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
     """Apply the access rule. A 403 names the scope for the request's project, if it has one."""
     try:
         if not endpoint.signature_optional:
-            check_unsigned(call.http_request, call.principal)
-        resolve_own_agent(call.principal, call.path)
+            auth.check_unsigned(call.http_request, call.principal)
+        auth.resolve_own_agent(call.principal, call.path)
         endpoint.access.authorize(call.principal, call.path)
-    except RestanteError as error:
-        if confirm_now(call.caller):
+    except errors.RestanteError as error:
+        if auth.confirm_now(call.caller):
             _authorize(endpoint, call)
-        elif isinstance(error, ActionNotAllowed) and (slug := peek_project(call)):
-            raise InsufficientScope(f"agent:{slug}:{error.action}") from None
+        elif isinstance(error, ActionNotAllowed) and (slug := parsing.peek_project(call)):
+            raise errors.InsufficientScope(f"agent:{slug}:{error.action}") from None
         else:
             raise
 
@@ -247,10 +231,10 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
             response = _run_handler(endpoint, call)
         except CallerChanged:
             state.authenticator.reload(caller)
-        except (Overloaded, OutcomeUnknown):
+        except (errors.Overloaded, errors.OutcomeUnknown):
             raise
-        except RestanteError:
-            if not confirm_now(caller):
+        except errors.RestanteError:
+            if not auth.confirm_now(caller):
                 raise
         else:
             activity = Activity.CLAIM if ScopeAction.CLAIM in endpoint.access.scopes else activity
@@ -259,7 +243,7 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
             if caller.confirmed and endpoint.access.own_agent_only:
                 state.presence.record(call.principal.id, activity)
         _authorize(endpoint, call)
-    raise Overloaded
+    raise errors.Overloaded
 
 
 def _run_handler(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
@@ -290,18 +274,18 @@ def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
     """Read and validate the body, and store it in `call.raw_body` and `call.body`."""
     http_request, body = call.http_request, endpoint.body
     if body is None:
-        if not has_no_body(http_request):
-            check_unused_body(http_request, endpoint.body_limit.size(app_state().settings))
+        if not parsing.has_no_body(http_request):
+            parsing.check_unused_body(http_request, endpoint.body_limit.size(app_state().settings))
         return
-    if endpoint.body_optional and has_no_body(http_request):
+    if endpoint.body_optional and parsing.has_no_body(http_request):
         call.body = body()
         return
     settings = app_state().settings
-    call.raw_body = read_bytes(http_request, endpoint.body_limit.size(settings))
+    call.raw_body = parsing.read_bytes(http_request, endpoint.body_limit.size(settings))
     max_raw_bytes = None
     if endpoint.body_limit is BodyLimit.BATCH:
         max_raw_bytes = max(settings.payload_limit_bytes, MAX_VALUE_BYTES)
-    call.body = read_body(call.raw_body, body, largest_raw=max_raw_bytes)
+    call.body = parsing.read_body(call.raw_body, body, largest_raw=max_raw_bytes)
 
 
 def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, int], Result]:
@@ -313,7 +297,7 @@ def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, i
 
     def confirm_and_run(
         session: Session, group: Sequence[tuple[Caller, Item]]
-    ) -> Sequence[Result | RestanteError | Postponed]:
+    ) -> Sequence[Result | errors.RestanteError | Postponed]:
         app_state().authenticator.confirm(session, [caller for caller, _ in group])
         return operation(session, [item for _, item in group])
 
@@ -328,7 +312,7 @@ def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
     """Return the parsed form of an empty query string, or None if an empty one is invalid."""
     try:
         return query()
-    except (ValidationError, ValidationFailed):
+    except (ValidationError, errors.ValidationFailed):
         return None
 
 
@@ -406,12 +390,12 @@ def call_endpoint(
         "REMOTE_ADDR": outer.http_request.remote_addr,
         "HTTP_X_REQUEST_ID": request_id(outer.http_request),
         "HTTP_TRACEPARENT": find_event_traceparent(outer.http_request),
-        CONTENT_KEY: content,
+        parsing.CONTENT_KEY: content,
         **{f"HTTP_{key.upper().replace('-', '_')}": value for key, value in headers.items()},
     }
     call = ApiRequest(Request(environ), outer.caller, dict(path), may_wait=outer.may_wait)
     _authorize(endpoint, call)
-    call.query = read_query(call.http_request, endpoint.handler.query)
+    call.query = parsing.read_query(call.http_request, endpoint.handler.query)
     _load_body(endpoint, call)
     response = _run_confirmed(endpoint, call)
     if published := environ.get(PUBLISHED_KEY):

@@ -10,14 +10,7 @@ from typing import Any, ClassVar
 import orjson
 from flask import Request, Response
 
-from blueprints.api_common import raw_json
-from blueprints.api_common.auth import (
-    check_signature,
-    check_unsigned,
-    confirm_now,
-    identify,
-    is_signed,
-)
+from blueprints.api_common import auth, raw_json
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import ApiRequest, ApiResponse
 from blueprints.api_common.parsing import read_bytes, read_content
@@ -162,12 +155,12 @@ def authenticate(http_request: Request, protocol: AgentProtocol) -> ApiRequest:
         SignatureError: The signature is invalid, or is missing although the tenant requires one.
         ProtocolDisabled: The tenant has turned the protocol off.
     """
-    caller = identify(http_request, Audience(protocol.value))
-    if is_signed(http_request.environ):
+    caller = auth.identify(http_request, Audience(protocol.value))
+    if auth.is_signed(http_request.environ):
         limit = BodyLimit.PAYLOAD.size(app_state().settings)
-        check_signature(http_request, caller, lambda: read_content(http_request, limit))
-    confirm_now(caller)
+        auth.check_signature(http_request, caller, lambda: read_content(http_request, limit))
+    auth.confirm_now(caller)
     if protocol not in caller.principal.protocols:
         raise ProtocolDisabled
-    check_unsigned(http_request, caller.principal)
+    auth.check_unsigned(http_request, caller.principal)
     return ApiRequest(http_request, caller, {})

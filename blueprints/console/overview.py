@@ -9,10 +9,10 @@ from flask import Blueprint, g, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
-from blueprints.console.common.guard import login_required, permission_required
+from blueprints.console.common import current_user, login_required, permission_required
 from blueprints.console.common.history_charts import ChartSet, describe_obstacle, load_charts
 from blueprints.console.common.layout import load_badges
-from blueprints.console.common.user import current_user, is_local_demo
+from blueprints.console.common.user import is_local_demo
 from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.callbacks.secrets import CallbackSecrets
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP

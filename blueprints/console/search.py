@@ -12,10 +12,9 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import MAX_URL_LENGTH, safe_next_url
-from blueprints.console.common.user import current_user
 from restante.ids import Prefix
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, search_errors

@@ -18,9 +18,10 @@ from flask import Blueprint, Response, request
 from sqlalchemy.orm import Session
 from werkzeug.exceptions import HTTPException, InternalServerError
 
+from blueprints.api_common import ApiResponse
 from blueprints.api_common.admission import remember_client
 from blueprints.api_common.auth import REALM
-from blueprints.api_common.call import NO_STORE, ApiResponse, read_form, request_id
+from blueprints.api_common.call import NO_STORE, read_form, request_id
 from restante.accounts.enrollment import AuthenticatedClient, authenticate_client
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.denials import OAuthAttempt

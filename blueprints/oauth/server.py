@@ -11,14 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from authlib.integrations.flask_oauth2 import AuthorizationServer
-from authlib.oauth2 import OAuth2Error
-from authlib.oauth2.rfc6749 import (
-    InvalidClientError,
-    InvalidGrantError,
-    InvalidScopeError,
-    OAuth2Request,
-    UnsupportedGrantTypeError,
-)
+from authlib.oauth2 import OAuth2Error, rfc6749
 from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload, OAuth2Payload
 from flask import Response, g, request
 from sqlalchemy.orm import Session
@@ -39,7 +32,7 @@ TOKEN_PATH = "/oauth/token"
 AUTHENTICATION_FAILED = "Client authentication failed. Check the client ID and credentials."
 
 
-AuthlibRequest = OAuth2Request[clients.AuthlibClient, Any]
+AuthlibRequest = rfc6749.OAuth2Request[clients.AuthlibClient, Any]
 
 
 class _Request(AuthlibRequest):
@@ -117,14 +110,14 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
             audiences_here = (*audiences, oauth_request.uri)
             client = browser_clients.authenticate(session, known, oauth_request, audiences_here)
         if client is None:
-            raise InvalidClientError(AUTHENTICATION_FAILED, status_code=401)
+            raise rfc6749.InvalidClientError(AUTHENTICATION_FAILED, status_code=401)
         oauth_request.client = client
         return client
 
     def get_token_grant(self, oauth_request: AuthlibRequest) -> Any:
         supported = self.grant_types
         if oauth_request.payload.grant_type not in supported:
-            error = UnsupportedGrantTypeError(oauth_request.payload.grant_type)
+            error = rfc6749.UnsupportedGrantTypeError(oauth_request.payload.grant_type)
             error.description = (
                 f"The grant type is not supported. Use one of: {', '.join(supported)}."
             )
@@ -139,7 +132,7 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
 
 def to_oauth_error(error: InvalidScope | InvalidTarget) -> OAuth2Error:
     """Convert an error of the engine to its equivalent in authlib."""
-    kind = InvalidScopeError if isinstance(error, InvalidScope) else InvalidTargetError
+    kind = rfc6749.InvalidScopeError if isinstance(error, InvalidScope) else InvalidTargetError
     return kind(error.detail)
 
 
@@ -170,7 +163,7 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
             return work()
         except AgentDisabled:
             text = "The agent is disabled. This login works again when a tenant admin enables it."
-            response = _handle_oauth_error(InvalidGrantError(text))
+            response = _handle_oauth_error(rfc6749.InvalidGrantError(text))
             response.headers["Retry-After"] = "60"  # Tells the SDK to keep the login.
             return response
         except (InvalidScope, InvalidTarget) as error:

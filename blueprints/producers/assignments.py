@@ -8,12 +8,16 @@ from orjson import Fragment
 from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
 
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import (
+    ApiRequest,
+    ApiResponse,
+    BodyLimit,
+    Router,
+    fields,
+    run_once,
+    schemas,
+)
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
-from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination

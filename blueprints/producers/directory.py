@@ -7,10 +7,8 @@ from typing import Annotated
 from pydantic import Field
 from sqlalchemy.orm import Session
 
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, ApiResponse, Router, schemas
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import ListQuery, PrintableText, Slug
 from blueprints.api_common.responses import NextPageToken, ResponseModel
 from blueprints.producers.blueprint import coordination

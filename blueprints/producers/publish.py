@@ -17,11 +17,9 @@ from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import BYTES_PER_EVENT, Router, grouped
+from blueprints.api_common.endpoint import BYTES_PER_EVENT, grouped
 from blueprints.api_common.idempotency import find_request_key
 from blueprints.api_common.middleware import find_event_traceparent, record_published
 from blueprints.api_common.parsing import rewrite_pointers

@@ -9,12 +9,17 @@ from pydantic import AfterValidator, AliasPath, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
-from blueprints.api_common import fields, responses, schemas
+from blueprints.api_common import (
+    ApiRequest,
+    ApiResponse,
+    BodyLimit,
+    Router,
+    fields,
+    responses,
+    run_once,
+    schemas,
+)
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
-from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.parsing import RAW_FIELDS
 from blueprints.api_common.raw_json import RawJson
 from blueprints.producers.blueprint import coordination

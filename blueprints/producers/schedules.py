@@ -12,13 +12,9 @@ from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, run_once, schemas
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.fields import ListQuery, PrintableText, RequestModel
-from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import (
     NextPageToken,
     PageItems,

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, request
 
+from blueprints.api_common import ApiResponse
 from blueprints.api_common.admission import admit_caller, admit_pieces, read_admitted
 from blueprints.api_common.auth import public, requires
-from blueprints.api_common.call import ApiResponse
 from blueprints.api_common.middleware import record_published
 from blueprints.api_common.parsing import iter_content
 from blueprints.api_common.problems import BodyTooLarge, MalformedJson

@@ -7,8 +7,9 @@ from typing import Any
 from flask import Blueprint, Response
 from sqlalchemy.orm import Session
 
+from blueprints.api_common import ApiResponse
 from blueprints.api_common.auth import public, requires
-from blueprints.api_common.call import NO_STORE, ApiResponse
+from blueprints.api_common.call import NO_STORE
 from restante.errors import CommitsLost, RestanteError
 from restante.inbox.readiness import is_writable
 from restante.inbox.timers import oldest_due

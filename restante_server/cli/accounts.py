@@ -30,13 +30,7 @@ from restante.models.accounts import Client, ClientStatus, OnQuarantine, Princip
 from restante.models.members import Member
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
-from restante_server.cli.base import (
-    TENANT_HELP,
-    command,
-    pagination_options,
-    select_given,
-    tenant_option,
-)
+from restante_server.cli import base
 from restante_server.cli.if_missing import (
     describe_creation,
     get_or_create,
@@ -82,8 +76,8 @@ SCOPE_HELP = (
 )
 
 
-@command("list")
-@pagination_options
+@base.command("list")
+@base.pagination_options
 def list_all_tenants(**paging: Any) -> None:
     """List tenants, sorted by name.
 
@@ -93,19 +87,19 @@ def list_all_tenants(**paging: Any) -> None:
     print_page("tenants", page.map(_serialize_tenant), ("tenant_id", "name", "status", "agents"))
 
 
-@command("list")
-@tenant_option
-@pagination_options
+@base.command("list")
+@base.tenant_option
+@base.pagination_options
 def list_tenant_projects(tenant: str, **paging: Any) -> None:
     """List a tenant's projects, sorted by slug."""
     page = run_as_admin(tenant, list_projects, **paging).map(_serialize_project)
     print_page("projects", page, ("project_id", "slug", "keep_payload_seconds"))
 
 
-@command(
+@base.command(
     "update", examples=["restante project update --tenant acme shop\n--keep-payload-seconds 86400"]
 )
-@tenant_option
+@base.tenant_option
 @click.argument("slug")
 @click.option(
     "--keep-payload-seconds",
@@ -142,7 +136,7 @@ def update_project(
 
     Settings that you omit stay unchanged.
     """
-    changes = select_given(options)
+    changes = base.select_given(options)
     if backoff:
         changes["backoff"] = {"base_seconds": backoff[0], "max_seconds": backoff[1]}
     if reset_retries:
@@ -162,18 +156,18 @@ def update_project(
     print_result(_serialize_project(updated), f"Updated project {updated.slug}.")
 
 
-@command("list")
-@tenant_option
+@base.command("list")
+@base.tenant_option
 @status_option
-@pagination_options
+@base.pagination_options
 def list_agents(tenant: str, **options: Any) -> None:
     """List a tenant's agents, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, list_clients, PrincipalKind.AGENT, **options)
     print_page("agents", page.map(_serialize_agent), ("agent_id", "name", "status", "last_seen_at"))
 
 
-@command("show", examples=["restante agent show --tenant acme packer"])
-@tenant_option
+@base.command("show", examples=["restante agent show --tenant acme packer"])
+@base.tenant_option
 @click.argument("agent")
 def show_agent(tenant: str, agent: str) -> None:
     """Show an agent's status, scopes and limits.
@@ -196,8 +190,8 @@ def show_agent(tenant: str, agent: str) -> None:
     print_result(data, *lines)
 
 
-@command("update", examples=["restante agent update --tenant acme packer --a2a"])
-@tenant_option
+@base.command("update", examples=["restante agent update --tenant acme packer --a2a"])
+@base.tenant_option
 @click.argument("agent")
 @click.option("--a2a/--no-a2a", default=None, help=A2A_HELP)
 @click.option(
@@ -221,7 +215,7 @@ def update_agent(tenant: str, agent: str, **options: Any) -> None:
 
     AGENT is the agent's name or ID. Settings that you omit stay unchanged.
     """
-    changes = select_given(options)
+    changes = base.select_given(options)
     if changes.pop("no_answered_by"):
         if "answered_by" in changes:
             raise click.UsageError("Pass either --answered-by or --no-answered-by.")
@@ -262,20 +256,20 @@ def build_a2a_urls(agent_id: str) -> dict[str, str]:
     return {"a2a_url": endpoint, "card_url": f"{endpoint}/.well-known/agent-card.json"}
 
 
-@command("list")
-@tenant_option
+@base.command("list")
+@base.tenant_option
 @status_option
-@pagination_options
+@base.pagination_options
 def list_services(tenant: str, **options: Any) -> None:
     """List a tenant's services, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, list_clients, PrincipalKind.SERVICE, **options)
     print_page("services", page.map(_serialize_client), ("service_id", "name", "status"))
 
 
-@command("list")
-@click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
+@base.command("list")
+@click.option("--tenant", metavar="TENANT", help=base.TENANT_HELP)
 @click.option("--platform", is_flag=True, help="List the platform admins, who have no tenant.")
-@pagination_options
+@base.pagination_options
 def print_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     """List a tenant's members or the platform admins."""
     if platform:
@@ -325,7 +319,7 @@ def _serialize_agent(client: Client) -> dict[str, Any]:
     return _serialize_client(client) | serialize_fields(client, *names)
 
 
-@command("create", examples=["restante tenant create acme"])
+@base.command("create", examples=["restante tenant create acme"])
 @click.argument("name")
 @click.option(
     "--unsigned-ok",
@@ -347,8 +341,8 @@ def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
     print_creation({"tenant_id": tenant_id}, text, is_new=is_new)
 
 
-@command("create", examples=["restante project create --tenant acme shop"])
-@tenant_option
+@base.command("create", examples=["restante project create --tenant acme shop"])
+@base.tenant_option
 @click.argument("slug")
 @if_missing_option
 def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
@@ -367,7 +361,7 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     print_creation({"project_id": project_id}, text, is_new=is_new)
 
 
-@command(
+@base.command(
     "create",
     examples=[
         (
@@ -376,7 +370,7 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
         )
     ],
 )
-@tenant_option
+@base.tenant_option
 @click.option(
     "--name", required=True, metavar="NAME", help="The agent's name, unique in the tenant."
 )
@@ -418,11 +412,11 @@ def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) ->
         )
 
 
-@command(
+@base.command(
     "create",
     examples=["restante service create --tenant acme --name checkout\n--scope agent:shop:publish"],
 )
-@tenant_option
+@base.tenant_option
 @click.option(
     "--name", required=True, metavar="NAME", help="The service's name, unique in the tenant."
 )

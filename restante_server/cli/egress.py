@@ -7,12 +7,7 @@ import sys
 
 import click
 
-from restante.egress.explain import (
-    ConnectionFinding,
-    UrlExplanation,
-    explain_connection,
-    explain_url,
-)
+from restante.egress import explain
 from restante.egress.policy import Purpose
 from restante_server.cli.base import Group
 from restante_server.cli.output import print_result
@@ -46,7 +41,7 @@ def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     from restante_server.extensions import make_egress, system_resolver  # noqa: PLC0415 - It loads Flask and the metrics.
 
     settings, purpose = load_settings(), Purpose.OIDC if oidc else Purpose.CALLBACK
-    explanation = explain_url(
+    explanation = explain.explain_url(
         url,
         settings.egress_policy,
         resolver=system_resolver(),
@@ -56,7 +51,7 @@ def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     result, text = dataclasses.asdict(explanation), _format_explanation(explanation)
     succeeded = explanation.allowed
     if connect and explanation.allowed:
-        finding = explain_connection(url, make_egress(settings), purpose=purpose)
+        finding = explain.explain_connection(url, make_egress(settings), purpose=purpose)
         result["connection"] = dataclasses.asdict(finding)
         text += f"\n{_format_connection(finding)}"
         succeeded = finding.failure is None
@@ -64,7 +59,7 @@ def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     sys.exit(0 if succeeded else 1)
 
 
-def _format_connection(finding: ConnectionFinding) -> str:
+def _format_connection(finding: explain.ConnectionFinding) -> str:
     verdict = "Connected" if finding.failure is None else f"Failed ({finding.failure})"
     remedy = f"\n{_format_remedy(finding.remedy)}" if finding.remedy else ""
     return f"{verdict}: {finding.why.removesuffix('.')}.{remedy}"
@@ -74,7 +69,7 @@ def _format_remedy(remedy: str) -> str:
     return f"{remedy[0].upper()}{remedy[1:]}."
 
 
-def _format_explanation(explanation: UrlExplanation) -> str:
+def _format_explanation(explanation: explain.UrlExplanation) -> str:
     verdict = "Allowed" if explanation.allowed else f"Blocked ({explanation.reason})"
     lines = [f"{verdict}: {explanation.why}."]
     addresses = sorted(explanation.addresses, key=lambda entry: entry.refused is None)

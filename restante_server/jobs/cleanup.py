@@ -13,44 +13,11 @@ from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignment
 from restante.coordination.rooms import prune_rooms
 from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.publishing import supersede
-from restante.models.auth import (
-    AuthorizationCode,
-    DeviceAuthorization,
-    FailedAttempt,
-    OAuthClient,
-    RefreshToken,
-    RevokedToken,
-    ServerKey,
-    SignatureNonce,
-    SigningKey,
-    UsedAssertion,
-)
+from restante.models import auth, callbacks, inbox, members
 from restante.models.base import TABLE_PREFIX
 from restante.models.bulk import BulkJob
-from restante.models.callbacks import (
-    Callback,
-    CallbackAttempt,
-    CallbackChallenge,
-    CallbackHost,
-    CallbackResponse,
-    CallbackSecret,
-)
 from restante.models.coordination import AssignmentSticky, Room, RoomPost
 from restante.models.database import CommitMark
-from restante.models.inbox import (
-    ClaimRecord,
-    IdempotencyKey,
-    KeptPayload,
-    LeaseLapse,
-    PublicationKey,
-)
-from restante.models.members import (
-    FormDraft,
-    MemberSession,
-    OidcTransaction,
-    SignInLink,
-    UsedChallenge,
-)
 from restante.models.notifications import SubscribeTicket
 from restante.models.sources import SourceSecret
 from restante.models.stats import InboxHistory, Sample, TenantHistory
@@ -63,52 +30,52 @@ from restante.storage.prune import BATCH_SIZE, prune
 from restante_server.jobs.base import Job, JobResult
 
 EXPIRY_COLUMNS = (
-    (IdempotencyKey.expires_at, timedelta(0)),
-    (PublicationKey.expires_at, timedelta(0)),
-    (KeptPayload.expires_at, timedelta(0)),
+    (inbox.IdempotencyKey.expires_at, timedelta(0)),
+    (inbox.PublicationKey.expires_at, timedelta(0)),
+    (inbox.KeptPayload.expires_at, timedelta(0)),
     # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
-    (ClaimRecord.created_at, timedelta(days=2)),
-    (SignatureNonce.expires_at, timedelta(0)),
+    (inbox.ClaimRecord.created_at, timedelta(days=2)),
+    (auth.SignatureNonce.expires_at, timedelta(0)),
     # Expired and revoked keys can no longer be used.
-    (SigningKey.expires_at, timedelta(days=1)),
-    (SigningKey.revoked_at, timedelta(days=1)),
-    (OAuthClient.expires_at, timedelta(0)),
-    (UsedAssertion.expires_at, timedelta(0)),
-    (RevokedToken.expires_at, timedelta(0)),
-    (ServerKey.verifies_until, timedelta(0)),
+    (auth.SigningKey.expires_at, timedelta(days=1)),
+    (auth.SigningKey.revoked_at, timedelta(days=1)),
+    (auth.OAuthClient.expires_at, timedelta(0)),
+    (auth.UsedAssertion.expires_at, timedelta(0)),
+    (auth.RevokedToken.expires_at, timedelta(0)),
+    (auth.ServerKey.verifies_until, timedelta(0)),
     (SubscribeTicket.expires_at, timedelta(0)),
-    (OidcTransaction.expires_at, timedelta(0)),
-    (UsedChallenge.expires_at, timedelta(0)),
+    (members.OidcTransaction.expires_at, timedelta(0)),
+    (members.UsedChallenge.expires_at, timedelta(0)),
     # For one day, a form from an expired session is saved for the member's next sign-in.
-    (MemberSession.expires_at, timedelta(days=1)),
-    (FormDraft.expires_at, timedelta(0)),
+    (members.MemberSession.expires_at, timedelta(days=1)),
+    (members.FormDraft.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.
-    (DeviceAuthorization.expires_at, timedelta(days=1)),
-    (AuthorizationCode.expires_at, timedelta(days=1)),
-    (SignInLink.expires_at, timedelta(days=1)),
-    (RefreshToken.expires_at, timedelta(days=1)),
-    (FailedAttempt.window_started_at, timedelta(days=1)),
+    (auth.DeviceAuthorization.expires_at, timedelta(days=1)),
+    (auth.AuthorizationCode.expires_at, timedelta(days=1)),
+    (members.SignInLink.expires_at, timedelta(days=1)),
+    (auth.RefreshToken.expires_at, timedelta(days=1)),
+    (auth.FailedAttempt.window_started_at, timedelta(days=1)),
     # The alert for a growing backlog looks back the furthest, up to 20 minutes.
     (Sample.sampled_at, timedelta(hours=1)),
     (CommitMark.marked_at, MARK_RETENTION),
     (TenantHistory.expires_at, timedelta(0)),
     (InboxHistory.expires_at, timedelta(0)),
-    (CallbackSecret.signs_until, timedelta(0)),
-    (CallbackChallenge.sent_at, timedelta(days=1)),
-    (CallbackHost.challenged_at, timedelta(days=1)),
-    (CallbackResponse.expires_at, timedelta(0)),
+    (callbacks.CallbackSecret.signs_until, timedelta(0)),
+    (callbacks.CallbackChallenge.sent_at, timedelta(days=1)),
+    (callbacks.CallbackHost.challenged_at, timedelta(days=1)),
+    (callbacks.CallbackResponse.expires_at, timedelta(0)),
     (SourceSecret.expires_at, timedelta(0)),
     # After this, the next assignment with the same key is routed from scratch.
     (AssignmentSticky.last_used_at, timedelta(days=90)),
 )
 """Timestamp columns, each with how long after that time its row is deleted."""
 
-EVENT_RETENTION_COLUMNS = (CallbackAttempt.at, RoomPost.created_at)
+EVENT_RETENTION_COLUMNS = (callbacks.CallbackAttempt.at, RoomPost.created_at)
 """Timestamp columns whose rows are kept for as long as events are."""
 
 _WITH_DEPENDENT_ROWS = {
     Room.empty_since: prune_rooms,
-    Callback.removed_at: prune_callbacks,
+    callbacks.Callback.removed_at: prune_callbacks,
 }
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
@@ -117,7 +84,7 @@ _DUE = DueQuery(
     *EVENT_RETENTION_COLUMNS,
     *_WITH_DEPENDENT_ROWS,
     BulkJob.finished_at,
-    LeaseLapse.report_at,
+    inbox.LeaseLapse.report_at,
 )
 
 
@@ -143,7 +110,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     deleted["bulk_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
     deleted["notification"] = job.database.run(notifications.run)
     deleted["self_test"] = job.database.run(prune_self_tests)
-    if ages.get(LeaseLapse.report_at, timedelta.min) >= timedelta(0):
+    if ages.get(inbox.LeaseLapse.report_at, timedelta.min) >= timedelta(0):
         job.database.run(report_overdue_quarantines)
     deleted["node"] = job.database.run(prune_nodes)
     deleted["more"] = int(

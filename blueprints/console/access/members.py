@@ -7,16 +7,7 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import (
-    FormError,
-    field_errors,
-    paging,
-    previous_result,
-    save_result,
-)
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from restante.errors import ValidationFailed
 from restante.members import manage
 from restante.members.links import MemberDisabled
@@ -48,7 +39,7 @@ ROLE_DESCRIPTIONS = {
 @permission_required(Permission.MEMBERS_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of members, sorted by email address."""
-    page = manage.list_members(session, current_user.admin, **paging(PAGE_SIZE))
+    page = manage.list_members(session, current_user.admin, **forms.paging(PAGE_SIZE))
     return render_template("console/access/members.html", page=page)
 
 
@@ -67,7 +58,7 @@ def create(session: Session) -> ResponseReturnValue:
     try:
         member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
-        return _render_form(FormError(errors=field_errors(error)))
+        return _render_form(forms.FormError(errors=forms.field_errors(error)))
     return _render_link(session, member, secret)
 
 
@@ -91,15 +82,15 @@ def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
 def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValue:
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
-        return _render_member(session, member_id, FormError(RECOVERY_UNAVAILABLE, status=409))
+        return _render_member(session, member_id, forms.FormError(RECOVERY_UNAVAILABLE, status=409))
     manage.read_member(session, current_user.admin, member_id)
-    if previous_result(session) is not None:
-        return _render_member(session, member_id, FormError(ALREADY_CREATED, status=409))
+    if forms.previous_result(session) is not None:
+        return _render_member(session, member_id, forms.FormError(ALREADY_CREATED, status=409))
     try:
         member, secret = manage.create_recovery_link(session, current_user.admin, member_id)
     except MemberDisabled as error:
-        return _render_member(session, member_id, FormError(error.detail, status=409))
-    save_result(session, member.id)
+        return _render_member(session, member_id, forms.FormError(error.detail, status=409))
+    forms.save_result(session, member.id)
     return _render_link(session, member, secret, is_recovery=True)
 
 
@@ -119,9 +110,11 @@ def set_role(session: Session, member_id: str) -> Response:
     try:
         manage.set_member_role(session, current_user.admin, member_id, role)
     except ValidationFailed as error:
-        return _render_member(session, member_id, FormError(field_errors(error)["role"]))
+        return _render_member(
+            session, member_id, forms.FormError(forms.field_errors(error)["role"])
+        )
     except manage.LastAdmin as error:
-        return _render_member(session, member_id, FormError(error.detail, status=409))
+        return _render_member(session, member_id, forms.FormError(error.detail, status=409))
     return redirect(url_for(".show", member_id=member_id), 303)
 
 
@@ -132,7 +125,7 @@ def disable(session: Session, member_id: str) -> Response:
     try:
         manage.disable_member(session, current_user.admin, member_id)
     except manage.LastAdmin as error:
-        return _render_member(session, member_id, FormError(error.detail, status=409))
+        return _render_member(session, member_id, forms.FormError(error.detail, status=409))
     if request.form.get("revoke_logins") == "yes":
         manage.revoke_logins_approved_by(session, current_user.admin, member_id)
     return redirect(url_for(".show", member_id=member_id), 303)
@@ -183,7 +176,7 @@ def _describe_roles() -> dict[str, object]:
     return {"role_descriptions": ROLE_DESCRIPTIONS, "roles_from_groups": from_groups}
 
 
-def _render_form(error: FormError | None = None) -> Response:
+def _render_form(error: forms.FormError | None = None) -> Response:
     return render_form(
         "console/access/member_invite.html",
         error=error,
@@ -204,7 +197,9 @@ def _render_link(
     )
 
 
-def _render_member(session: Session, member_id: str, error: FormError | None = None) -> Response:
+def _render_member(
+    session: Session, member_id: str, error: forms.FormError | None = None
+) -> Response:
     admin = current_user.admin
     member = manage.read_member(session, admin, member_id)
     allowed = _describe_permissions(member.role)

@@ -12,11 +12,9 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_live_agent, load_names, load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts import grants
 from restante.audit.entries import Action

@@ -10,15 +10,8 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, new_secrets, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors, paging
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.new_secrets import (
-    create_secret_once,
-    redirect_with_secret,
-    take_secret,
-)
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.onboarding.snippets import format_environment
 from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import get_grants
@@ -106,14 +99,14 @@ def create(session: Session) -> Response:
     except ValidationFailed as error:
         return _render_form(FormError(errors=field_errors(error)))
     url = url_for(".show", service_id=service.public_id, new="service")
-    return redirect_with_secret(session, url, service.client_secret)
+    return new_secrets.redirect_with_secret(session, url, service.client_secret)
 
 
 @blueprint.get("/services/<service_id>")
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, service_id: str) -> ResponseReturnValue:
     """Show a service's scopes and credentials, or the secret that was just created."""
-    if not (secret := take_secret(session)):
+    if not (secret := new_secrets.take_secret(session)):
         return _render_service(session, service_id)
     service = read_client(session, current_user.admin, SERVICE, service_id)
     return render_template(
@@ -135,7 +128,7 @@ def create_secret(session: Session, service_id: str) -> Response:
     url = url_for(".show", service_id=service_id, new="secret")
     add = partial(credentials.add_secret, session, current_user.admin, SERVICE, service_id)
     try:
-        return create_secret_once(session, url, lambda: add()[1])
+        return new_secrets.create_secret_once(session, url, lambda: add()[1])
     except TooManyKeys as error:
         return _render_service(session, service_id, FormError(error.detail, status=409))
 

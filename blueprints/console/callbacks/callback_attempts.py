@@ -8,8 +8,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.callbacks.callback_health import explain_result
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.user import current_user
+from blueprints.console.common import current_user, permission_required
 from restante.callbacks.attempts import may_diagnose
 from restante.callbacks.diagnostics import AttemptDetail, read_attempt
 from restante.callbacks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH

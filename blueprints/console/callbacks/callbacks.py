@@ -14,13 +14,11 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.callbacks import callback_status
-from blueprints.console.common import forms
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.filters import duration
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.new_secrets import create_secret_once, take_secret
-from blueprints.console.common.responses import render_form, render_form_error
-from blueprints.console.common.user import current_user
+from blueprints.console.common.responses import render_form_error
 from restante import errors
 from restante.audit.listing import list_entries
 from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision

@@ -15,9 +15,9 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.api_common import BodyLimit
 from blueprints.api_common.admission import admit_remembered
 from blueprints.api_common.auth import requires, signed_in
-from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import read_form
 from blueprints.console.common import responses
 from blueprints.console.common.cookies import SESSION_COOKIE, csrf_token, read_cookie
@@ -29,13 +29,7 @@ from restante.audit.entries import Action
 from restante.errors import NotFound, RestanteError
 from restante.members.sessions import find_timed_out_member
 from restante.models.members import Member
-from restante.permissions.roles import (
-    RULES,
-    Permission,
-    PermissionDenied,
-    SudoRequired,
-    permission_error,
-)
+from restante.permissions import roles
 from restante_server.extensions import (
     app_state,
     db,
@@ -83,7 +77,7 @@ class SudoForm:
 
 
 def permission_required(
-    permission: Permission | None,
+    permission: roles.Permission | None,
     *,
     sudo_label: str | None = None,
     draft_label: str | None = None,
@@ -114,15 +108,15 @@ def permission_required(
 
     """
     needs_sudo = sudo_label is not None or (
-        permission is not None and RULES[permission].requires_sudo
+        permission is not None and roles.RULES[permission].requires_sudo
     )
 
     def decorate(view: View) -> View:
         def authorize(session: Session, path: dict[str, str]) -> ResponseReturnValue | None:
             if permission is not None and not current_user.can(permission):
-                raise permission_error(permission)
+                raise roles.permission_error(permission)
             if needs_sudo and not current_user.in_sudo_mode:
-                raise SudoRequired
+                raise roles.SudoRequired
             return None if own_transactions else view(session, **path)
 
         protected = flask_login.login_required(authorize)
@@ -132,12 +126,12 @@ def permission_required(
             try:
                 response = _run_request(protected, path, max_bytes=max_bytes)
                 return view(**path) if response is None else response
-            except (PermissionDenied, CsrfFailed) as error:
+            except (roles.PermissionDenied, CsrfFailed) as error:
                 if current_user.is_authenticated:
                     run_transaction(functools.partial(_record_denial, error=error))
                 raise
-            except SudoRequired:
-                raise SudoRequired(draft=run_transaction(_save_sudo_form)) from None
+            except roles.SudoRequired:
+                raise roles.SudoRequired(draft=run_transaction(_save_sudo_form)) from None
             finally:
                 flask_login.logout_user()
 

@@ -11,17 +11,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api_common.call import request_id
-from blueprints.console.common import responses
-from blueprints.console.common.cookies import (
-    SESSION_COOKIE,
-    THEME_COOKIE,
-    THEMES,
-    csrf_token,
-    delete_cookie,
-    find_theme,
-    read_cookie,
-    set_cookie,
-)
+from blueprints.console.common import cookies, responses
 from blueprints.console.common.forms import new_form_key
 from blueprints.console.common.guard import login_required
 from blueprints.console.common.user import current_user, is_local_demo
@@ -116,7 +106,7 @@ def build_template_context() -> dict[str, Any]:
     """Return the variables of every console template. A view's own variables take precedence."""
     context: dict[str, Any] = {
         "request_id": request_id(request),
-        "theme": find_theme(),
+        "theme": cookies.find_theme(),
         "error": None,
         "field": None,
         "errors": {},
@@ -127,7 +117,7 @@ def build_template_context() -> dict[str, Any]:
     return {
         **context,
         **(_load_layout(db.session()) if db.session().in_transaction() else {}),
-        "csrf": csrf_token(read_cookie(SESSION_COOKIE) or ""),
+        "csrf": cookies.csrf_token(cookies.read_cookie(cookies.SESSION_COOKIE) or ""),
         "form_key": new_form_key(),
         "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],
         "section": _SECTIONS.get(name, name),
@@ -196,8 +186,8 @@ def set_theme(session: Session) -> Response:
     back = responses.safe_next_url(request.form.get("next"), max_length=responses.MAX_URL_LENGTH)
     response = Response(status=204) if htmx else redirect(back or responses.home_url(), 303)
     theme = request.form.get("theme", "")
-    if theme in THEMES:
-        set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)
+    if theme in cookies.THEMES:
+        cookies.set_cookie(response, cookies.THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)
     else:
-        delete_cookie(response, THEME_COOKIE)
+        cookies.delete_cookie(response, cookies.THEME_COOKIE)
     return response

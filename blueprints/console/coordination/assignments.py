@@ -7,11 +7,8 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common import forms
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import UNKNOWN_ID
 from restante.accounts.names import find_agent_id_by_name
 from restante.coordination.assignment_listing import STATE_ORDER, list_assignments, read_assignment

@@ -6,10 +6,9 @@ from flask import Blueprint, render_template
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.forms import paging
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.user import current_user
 from restante.coordination.room_listing import list_rooms
 from restante.permissions.roles import Permission
 

@@ -9,12 +9,10 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from restante.accounts.agents import change_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson

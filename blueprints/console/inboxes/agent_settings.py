@@ -8,10 +8,9 @@ from flask import Blueprint, flash, redirect, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.edit_form import EditForm, TextField, WholeNumberField, WordsField
 from blueprints.console.common.forms import parse_count
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH, change_agent
 from restante.accounts.clients import lock_live_client

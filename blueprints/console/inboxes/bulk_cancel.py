@@ -13,11 +13,9 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.common import forms
-from blueprints.console.common.guard import CSRF_FIELD, permission_required
+from blueprints.console.common import current_user, forms, permission_required, render_form
+from blueprints.console.common.guard import CSRF_FIELD
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.event_list import MAX_VALUE_LENGTH, VERBATIM_FIELDS
 from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
 from blueprints.console.quarantine.jobs import start_job_once

@@ -11,11 +11,10 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.json_viewer import choose_message_bytes
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.sealed import seal, unseal
-from blueprints.console.common.user import current_user
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, decode_id
 from restante.permissions.roles import Permission

@@ -10,16 +10,8 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import (
-    FormError,
-    field_errors,
-    paging,
-    previous_result,
-    save_result,
-)
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, forms, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import format_environment
 from restante.auth import credentials
@@ -51,13 +43,13 @@ def index(session: Session, agent_id: str) -> Response:
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
     list_url = partial(url_for, ".index", agent_id=agent_id)
-    if (created_id := previous_result(session)) is not None:
+    if (created_id := forms.previous_result(session)) is not None:
         return redirect(list_url(created=created_id.decode(), new="secret"), 303)
     try:
         credential, secret = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, FormError(exc.detail, status=409))
-    save_result(session, credential.public_id.encode())
+        return _render_list(session, agent_id, forms.FormError(exc.detail, status=409))
+    forms.save_result(session, credential.public_id.encode())
     url = list_url(created=credential.public_id, new="secret")
     return redirect_with_secret(session, url, secret)
 
@@ -69,16 +61,16 @@ def create_key(session: Session, agent_id: str) -> Response:
     load_inbox(session, agent_id)
     jwk = _parse_json_object(request.form.get("public_jwk", "")[:MAX_JWK_LENGTH])
     if jwk is None:
-        return _render_list(session, agent_id, FormError(INVALID_JWK))
+        return _render_list(session, agent_id, forms.FormError(INVALID_JWK))
     try:
         credential = credentials.add_key(
             session, current_user.admin, AGENT, agent_id, public_jwk=jwk
         )
     except ValidationFailed as exc:
-        error = f"The key {field_errors(exc)['public_jwk'].removesuffix('.')}."
-        return _render_list(session, agent_id, FormError(error))
+        error = f"The key {forms.field_errors(exc)['public_jwk'].removesuffix('.')}."
+        return _render_list(session, agent_id, forms.FormError(error))
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, FormError(exc.detail, status=409))
+        return _render_list(session, agent_id, forms.FormError(exc.detail, status=409))
     return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id), 303)
 
 
@@ -88,7 +80,7 @@ def extend(session: Session, agent_id: str, credential_id: str) -> Response:
     """Make a login last for 90 days from now."""
     if not credentials.extend_login(session, current_user.admin, agent_id, credential_id):
         error = "Only a login that has not ended can be extended. Log in again on the device."
-        return _render_list(session, agent_id, FormError(error, status=409))
+        return _render_list(session, agent_id, forms.FormError(error, status=409))
     return redirect(url_for(".index", agent_id=agent_id, created=credential_id), 303)
 
 
@@ -112,11 +104,15 @@ def _parse_json_object(text: str) -> dict[str, Any] | None:
 
 
 def _render_list(
-    session: Session, agent_id: str, error: FormError | None = None, *, secret: str | None = None
+    session: Session,
+    agent_id: str,
+    error: forms.FormError | None = None,
+    *,
+    secret: str | None = None,
 ) -> Response:
     inbox = load_inbox(session, agent_id)
     page = credentials.list_credentials(
-        session, current_user.admin, AGENT, agent_id, **paging(PAGE_SIZE)
+        session, current_user.admin, AGENT, agent_id, **forms.paging(PAGE_SIZE)
     )
     return render_agent_page(
         session,

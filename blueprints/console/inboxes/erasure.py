@@ -8,10 +8,8 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, read_reason, read_typed_reason
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.jobs import redirect_to_job
 from restante.accounts.clients import read_client
 from restante.erasure import agents, events

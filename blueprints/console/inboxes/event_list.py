@@ -16,15 +16,13 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.common.filters import term
 from blueprints.console.common.forms import INVALID_CHOICE, FormError, paging, parse_times
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.json_viewer import with_redaction_labels
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.responses import render_form
 from blueprints.console.common.sealed import seal, unseal
-from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects

@@ -9,12 +9,12 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, read_reason
-from blueprints.console.common.guard import is_background_request, permission_required
+from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.responses import attachment, render_form
+from blueprints.console.common.responses import attachment
 from blueprints.console.common.sealed import seal, unseal
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
 from restante.accounts.projects import load_projects

@@ -11,13 +11,10 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.console.common import forms
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.filters import plural
 from blueprints.console.common.forms import InvalidInput
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.deliver_now import deliver_now, retry_failed

@@ -12,21 +12,13 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.common import current_user, forms, permission_required
 from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.filters import plural
-from blueprints.console.common.forms import (
-    INVALID_CHOICE,
-    InvalidInput,
-    join_errors,
-    paging,
-    read_state_filter,
-)
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.responses import attachment
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import render_agent_page
 from restante.accounts.agents import pause_agent, pause_agents
 from restante.audit.entries import Action
@@ -77,7 +69,7 @@ def index(session: Session) -> ResponseReturnValue:
     query = parse_inbox_query(request.args)
     page: Page[inboxes.InboxOverview] = Page([])
     if not query.errors:
-        page = query.load_page(session, **paging(INBOXES_PER_PAGE))
+        page = query.load_page(session, **forms.paging(INBOXES_PER_PAGE))
     return render_template(
         "console/inboxes/list.html",
         inboxes=page.items,
@@ -97,7 +89,7 @@ def index(session: Session) -> ResponseReturnValue:
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state."""
-    admin, state = current_user.admin, read_state_filter(Status)
+    admin, state = current_user.admin, forms.read_state_filter(Status)
     inbox = inboxes.read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"
@@ -110,7 +102,7 @@ def show(session: Session, agent_id: str) -> Response:
         state,
         newest_first=order == "newest",
         only_delayed=retrying,
-        **paging(EVENTS_PER_PAGE),
+        **forms.paging(EVENTS_PER_PAGE),
     )
     waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
     event_ids = [row.event_id for row in rows]
@@ -259,7 +251,7 @@ def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
         project=args.get("project", "").strip()[:190],
         sort=args.get("sort", DEFAULT_SORT, type=inboxes.InboxSort),
         reverse=args.get("order") == "back",
-        errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
+        errors={"state": forms.INVALID_CHOICE} if args.get("state") and state is None else {},
     )
 
 
@@ -283,7 +275,7 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
     page = request.args.get("page")
     if not 0 < len(agent_ids) <= INBOXES_PER_PAGE:
         detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
-        raise InvalidInput(detail, title="No agents selected", back_url=query.url(page))
+        raise forms.InvalidInput(detail, title="No agents selected", back_url=query.url(page))
     count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
     inboxes = plural(count, "inbox", "inboxes")
     if count:
@@ -298,11 +290,11 @@ def export(session: Session) -> Response:
     """Return the agents that match the filter as CSV. This is a POST because it is audited."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
     if query.errors:
-        raise InvalidInput(join_errors(query.errors), back_url=query.url())
+        raise forms.InvalidInput(forms.join_errors(query.errors), back_url=query.url())
     inboxes, more = query.load_page(session, limit=MAX_EXPORTED_AGENTS, token=None)
     if more:
         detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
-        raise InvalidInput(detail, title="Too many agents", back_url=query.url())
+        raise forms.InvalidInput(detail, title="Too many agents", back_url=query.url())
     projects = load_granted_projects(session, inboxes)
     rows = [_format_row(inbox, projects[inbox.agent.id]) for inbox in inboxes]
     reason = f"Agents exported: {len(rows)}"

@@ -11,11 +11,9 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, login_required, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors
-from blueprints.console.common.guard import login_required, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from restante.errors import RateLimited, ValidationFailed
 from restante.member_notifications.channels import delete_channel, find_channel, save_channel
 from restante.member_notifications.messages import UNREACHABLE

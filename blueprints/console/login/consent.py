@@ -18,10 +18,10 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api_common.auth import public, requires
 from blueprints.console.access.scope_labels import describe_scope
-from blueprints.console.common import cookies, responses
+from blueprints.console.common import cookies, current_user, permission_required, responses
 from blueprints.console.common.forms import FormError
-from blueprints.console.common.guard import check_host, permission_required
-from blueprints.console.common.user import current_user, is_local_demo
+from blueprints.console.common.guard import check_host
+from blueprints.console.common.user import is_local_demo
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
 from blueprints.oauth import authorization_code
 from blueprints.oauth.authorization_code import InvalidAuthorizationRequest

@@ -14,11 +14,9 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.access.scope_labels import describe_scope
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.onboarding import new_agent
 from restante.auth.oauth.device_approval import (
     DeviceRequest,

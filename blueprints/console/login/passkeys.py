@@ -11,12 +11,11 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, login_required, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filters import describe_browser
 from blueprints.console.common.forms import FormError, field_errors
-from blueprints.console.common.guard import login_required, permission_required
 from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
-from blueprints.console.common.user import current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
 from restante.errors import ValidationFailed

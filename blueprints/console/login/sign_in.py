@@ -8,18 +8,9 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api_common.auth import public, requires
-from blueprints.console.common import responses
-from blueprints.console.common.cookies import (
-    NEXT_COOKIE,
-    SESSION_COOKIE,
-    VISITOR_COOKIE,
-    delete_cookie,
-    get_visitor_token,
-    read_cookie,
-    set_cookie,
-)
-from blueprints.console.common.guard import check_public_request, login_required
-from blueprints.console.common.user import anonymous_origin, current_user
+from blueprints.console.common import cookies, current_user, login_required, responses
+from blueprints.console.common.guard import check_public_request
+from blueprints.console.common.user import anonymous_origin
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
 from restante.members import links
@@ -45,7 +36,7 @@ def index() -> Response:
 @requires(public("a challenge names no member and is not stored"))
 def start_passkey() -> Response:
     """Return the options with which the browser asks for any of its passkeys for this server."""
-    visitor = read_cookie(VISITOR_COOKIE)
+    visitor = cookies.read_cookie(cookies.VISITOR_COOKIE)
     check_public_request(visitor)
     party = passkey_forms.require_relying_party()
     options = run_transaction(lambda s: party.start_authentication(s, None, visitor or ""))
@@ -56,10 +47,10 @@ def start_passkey() -> Response:
 @requires(public("the passkey is the credential"))
 def create_with_passkey() -> Response:
     """Verify a passkey and start a session for its member."""
-    check_public_request(read_cookie(VISITOR_COOKIE))
+    check_public_request(cookies.read_cookie(cookies.VISITOR_COOKIE))
     party = passkey_forms.require_relying_party()
-    response = passkey_forms.read_response(VISITOR_COOKIE)
-    origin, old_token = anonymous_origin(), read_cookie(SESSION_COOKIE)
+    response = passkey_forms.read_response(cookies.VISITOR_COOKIE)
+    origin, old_token = anonymous_origin(), cookies.read_cookie(cookies.SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
     result = run_transaction(
         lambda s: party.sign_in(
@@ -76,7 +67,7 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
     flow = state.oidc_flow
     next_url = responses.safe_next_url(request.values.get(responses.NEXT_FIELD))
     if flow is not None or state.relying_party is not None:
-        visitor = get_visitor_token()
+        visitor = cookies.get_visitor_token()
     response = responses.render_for_visitor(
         "console/login/sign_in.html",
         status,
@@ -87,16 +78,18 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
         error=error,
     )
     if next_url is not None:
-        set_cookie(response, NEXT_COOKIE, next_url, max_age=responses.NEXT_COOKIE_LIFETIME)
+        cookies.set_cookie(
+            response, cookies.NEXT_COOKIE, next_url, max_age=responses.NEXT_COOKIE_LIFETIME
+        )
     return response
 
 
 def _enter(token: str, next_url: str) -> Response:
     """Redirect with the new session's cookie, and delete the cookies of the sign-in."""
     response = redirect(next_url, 303)
-    set_cookie(response, SESSION_COOKIE, token)
-    delete_cookie(response, VISITOR_COOKIE)
-    delete_cookie(response, NEXT_COOKIE)
+    cookies.set_cookie(response, cookies.SESSION_COOKIE, token)
+    cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
+    cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response
 
 
@@ -110,7 +103,7 @@ def confirm(secret: str) -> ResponseReturnValue:
         member = links.inspect_link(session, secret)
         if isinstance(member, links.LinkRejected):
             return _render_invalid_link(member)
-        visitor = get_visitor_token()
+        visitor = cookies.get_visitor_token()
         return responses.render_for_visitor(
             "console/login/link_confirm.html",
             member=member,
@@ -125,8 +118,8 @@ def confirm(secret: str) -> ResponseReturnValue:
 @requires(public("the link is the credential"))
 def create(secret: str) -> ResponseReturnValue:
     """Use the link and start a session. The session id is always new, to prevent session fixation."""
-    check_public_request(read_cookie(VISITOR_COOKIE))
-    origin, old_token = anonymous_origin(), read_cookie(SESSION_COOKIE)
+    check_public_request(cookies.read_cookie(cookies.VISITOR_COOKIE))
+    origin, old_token = anonymous_origin(), cookies.read_cookie(cookies.SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
 
     def use_link(session: Session) -> ResponseReturnValue:
@@ -148,10 +141,12 @@ def create(secret: str) -> ResponseReturnValue:
 @login_required
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
-    end_session(session, read_cookie(SESSION_COOKIE) or "", audit=current_user.origin)
+    end_session(
+        session, cookies.read_cookie(cookies.SESSION_COOKIE) or "", audit=current_user.origin
+    )
     response = redirect(url_for(".signed_out"), 303)
     response.headers["Clear-Site-Data"] = '"cache"'
-    delete_cookie(response, SESSION_COOKIE)
+    cookies.delete_cookie(response, cookies.SESSION_COOKIE)
     return response
 
 
@@ -196,6 +191,6 @@ def switch_tenant(session: Session) -> Response:
         session, current_user, request.form.get("member", ""), audit=current_user.origin
     )
     response = redirect(responses.url_after_sign_in(), 303)
-    set_cookie(response, SESSION_COOKIE, token)
-    delete_cookie(response, NEXT_COOKIE)
+    cookies.set_cookie(response, cookies.SESSION_COOKIE, token)
+    cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response

@@ -8,10 +8,9 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api_common.auth import requires, signed_in
-from blueprints.console.common import responses
+from blueprints.console.common import current_user, login_required, responses
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie, set_cookie
-from blueprints.console.common.guard import check_public_request, find_sudo_form, login_required
-from blueprints.console.common.user import current_user
+from blueprints.console.common.guard import check_public_request, find_sudo_form
 from blueprints.console.login.oidc import redirect_to_provider
 from blueprints.console.login.passkey_forms import (
     FAILURE_MESSAGES,

@@ -6,9 +6,8 @@ from flask import Blueprint, redirect
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.responses import home_url
-from blueprints.console.common.user import current_user
 from restante.accounts.tenants import dismiss_checklist
 from restante.permissions.roles import Permission
 

@@ -9,10 +9,9 @@ from flask import Blueprint, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.forms import FormError
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.new_secrets import create_secret_once, take_secret
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
 from restante.accounts.grants import list_granted_projects

@@ -15,13 +15,12 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.access.scope_labels import PRESETS, PRESETS_BY_NAME
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import split_words
 from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret
-from blueprints.console.common.responses import NEXT_FIELD, match_rule, render_form, safe_next_url
-from blueprints.console.common.user import current_user
+from blueprints.console.common.responses import NEXT_FIELD, match_rule, safe_next_url
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient

@@ -12,13 +12,11 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
-from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditField, EditForm, TextField
 from blueprints.console.common.forms import FormError, create_once
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_live_agent, load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
 from restante.accounts.clients import list_clients, read_client

@@ -10,13 +10,10 @@ from flask import Blueprint, render_template, request
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.console.common import forms
-from blueprints.console.common.guard import permission_required
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.json_viewer import format_json
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
 from restante.accounts.admin import AdminCaller

@@ -7,10 +7,9 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.forms import create_once, paging
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.user import current_user
 from restante.bulk import jobs, remaining
 from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, decode_id, encode_id

@@ -11,11 +11,10 @@ from flask import Blueprint, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.common.forms import InvalidInput, join_errors, paging
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.user import current_user
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.bulk.progress import JobProgress, list_job_progress

@@ -10,18 +10,10 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.console.common import forms
-from blueprints.console.common.drafts import (
-    BULK_FORMS,
-    DRAFT_FIELD,
-    load_bulk_form,
-    save_bulk_form,
-)
-from blueprints.console.common.guard import permission_required
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, drafts, forms, permission_required, render_form
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.responses import render_form, render_form_error
-from blueprints.console.common.user import current_user
+from blueprints.console.common.responses import render_form_error
 from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.filter import QuarantineFilter
 from blueprints.console.quarantine.jobs import start_job_once
@@ -78,7 +70,7 @@ def discard(session: Session) -> ResponseReturnValue:
 
 
 def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue:
-    admin, draft = current_user.admin, load_bulk_form(session)
+    admin, draft = current_user.admin, drafts.load_bulk_form(session)
     selection = _load_selection(session, draft)
     order = jobs.BulkRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
@@ -137,7 +129,7 @@ def _load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineF
     args = request.args
     quarantine_filter.check_query(args)
     selection = quarantine_filter.parse_selection(
-        session, args if any(name != DRAFT_FIELD for name in args) else draft
+        session, args if any(name != drafts.DRAFT_FIELD for name in args) else draft
     )
     return selection if selection.counted_at else selection.as_of(database_now(session))
 
@@ -150,10 +142,10 @@ def _redirect_to_form(
     With `recount`, the form also selects the events that were quarantined after the dry run.
     """
     selection = quarantine_filter.parse_selection(session, request.form)
-    overrides = {DRAFT_FIELD: save_bulk_form(session, **extra)}
+    overrides = {drafts.DRAFT_FIELD: drafts.save_bulk_form(session, **extra)}
     if recount:
         overrides[quarantine_filter.COUNTED_AT_FIELD] = ""
-    return redirect(url_for(BULK_FORMS[action]) + selection.query(**overrides), 303)
+    return redirect(url_for(drafts.BULK_FORMS[action]) + selection.query(**overrides), 303)
 
 
 def _show_error(session: Session, action: str, error: str, field: str = "") -> Response:
@@ -166,7 +158,7 @@ def _show_error(session: Session, action: str, error: str, field: str = "") -> R
 
 def _start_job(session: Session, action: BulkAction) -> ResponseReturnValue:
     form = request.form
-    if form.get("to") in BULK_FORMS:  # Switch the action or refresh the counts.
+    if form.get("to") in drafts.BULK_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
         return _show_error(session, action, INVALID_REASON, "why")

@@ -12,12 +12,11 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors
-from blueprints.console.common.guard import is_background_request, permission_required
+from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.json_viewer import format_json
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.questions import proposals
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id

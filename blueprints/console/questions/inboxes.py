@@ -10,13 +10,11 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditForm, TextField, WordsField
 from blueprints.console.common.filters import untrusted
 from blueprints.console.common.forms import create_once
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, AnswerersForm, render_settings
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
 from restante.accounts.clients import lock_live_client

@@ -14,13 +14,11 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
-from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditForm, TextField
 from blueprints.console.common.forms import FormError, create_once, paging
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.onboarding.send_event import MAX_SUGGESTIONS, find_recipient
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors

@@ -17,23 +17,14 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
-from blueprints.console.common.edit_form import (
-    CheckboxField,
-    EditField,
-    EditForm,
-    LinesField,
-    TextField,
-)
+from blueprints.console.common import current_user, edit_form, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors, paging
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import (
     create_secret_once,
     redirect_with_secret,
     take_secret,
 )
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
@@ -53,7 +44,7 @@ MAX_FORM_BYTES = 64 * 1024
 _GENERATED_SECRET_SCHEMES = CHOSEN_SECRET_SCHEMES - {Scheme.STANDARD_WEBHOOKS, Scheme.HMAC}
 
 
-class ListField(LinesField):
+class ListField(edit_form.LinesField):
     """A list that keeps its order, separated by commas or line breaks."""
 
     def parse(self, text: str) -> Any:
@@ -74,21 +65,23 @@ class RecipientsField(ListField):
         return [item for line in lines for item in ([line] if line in names else split(line))]
 
 
-class SourceForm(EditForm):
+class SourceForm(edit_form.EditForm):
     """A source's settings. The form is saved in drafts, so it must not have a field for a secret."""
 
-    name = TextField()
-    project = TextField()
+    name = edit_form.TextField()
+    project = edit_form.TextField()
     recipients = RecipientsField()
     types = ListField("Event types", optional=True)
-    ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
-    include_own_messages = CheckboxField()
-    allow_loops = CheckboxField()
+    ordering_key_pointer = edit_form.EditField(
+        "Ordering key", optional=True
+    )  # Spaces are significant.
+    include_own_messages = edit_form.CheckboxField()
+    allow_loops = edit_form.CheckboxField()
     supersede_types = ListField("Superseding types")
-    signature_header = TextField("Signature header", optional=True)
-    type_from = TextField("Type field", optional=True)
-    id_from = TextField("Identifier field", optional=True)
-    title_from = TextField("Title field", optional=True)
+    signature_header = edit_form.TextField("Signature header", optional=True)
+    type_from = edit_form.TextField("Type field", optional=True)
+    id_from = edit_form.TextField("Identifier field", optional=True)
+    title_from = edit_form.TextField("Title field", optional=True)
 
     error_format = "The {label} {problem}"
 
@@ -101,10 +94,10 @@ class SourceForm(EditForm):
 class NewSourceForm(SourceForm):
     """The settings of a new source, and its provider, which cannot be changed later."""
 
-    scheme = TextField()
-    newest_push_only = CheckboxField()
+    scheme = edit_form.TextField()
+    newest_push_only = edit_form.CheckboxField()
 
-    def validate_scheme(self, field: TextField) -> None:
+    def validate_scheme(self, field: edit_form.TextField) -> None:
         if field.data not in list(Scheme):
             raise ValidationError("Choose a provider")
         field.data = Scheme(field.data)

@@ -15,14 +15,13 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.forms import InvalidInput, join_errors, paging, parse_times
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import attachment
-from blueprints.console.common.user import current_user
 from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries, read_entry

@@ -11,10 +11,8 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, paging
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from restante import __version__
 from restante.accounts.names import display_names
 from restante.accounts.suspension import change_suspension

@@ -8,11 +8,9 @@ from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditField, EditForm, WholeNumberField
 from blueprints.console.common.forms import FormError, field_errors, paging
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from restante.accounts import projects
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed

@@ -9,10 +9,7 @@ from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common import edit_form
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from blueprints.console.common import current_user, edit_form, permission_required, render_form
 from restante.accounts.projects import list_projects
 from restante.accounts.tenants import change_settings, read_settings
 from restante.models.accounts import AgentProtocol, Tenant
