@@ -192,16 +192,13 @@ class _SampleCollector(Collector):
             elif measure == Measure.DEPTH_OF_THE_REST:
                 depth.add_metric(["rest"], amount)
         yield depth
-        for measure, description in (
-            (Measure.OLDEST_PENDING_AGE, "Age in seconds of the oldest pending event."),
-            (
-                Measure.OLDEST_TIMER_AGE,
-                "Seconds by which background maintenance is behind on its oldest overdue timer.",
-            ),
-        ):
-            yield GaugeMetricFamily(
-                measure.value, description, self._sample.get((GLOBAL_SCOPE, measure))
-            )
+        descriptions = {
+            Measure.OLDEST_PENDING_AGE: "Age in seconds of the oldest pending event.",
+            Measure.OLDEST_TIMER_AGE: "Seconds by which background maintenance is behind on its "
+            "oldest overdue timer.",
+        }
+        for measure, text in descriptions.items():
+            yield GaugeMetricFamily(measure.value, text, self._sample.get((GLOBAL_SCOPE, measure)))
         sampled = self._sample.get((GLOBAL_SCOPE, Measure.SAMPLE_AGE))
         yield GaugeMetricFamily(
             Measure.SAMPLE_AGE.value,

@@ -16,14 +16,7 @@ from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import JSON_INT, ListQuery, RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
 from blueprints.api_common.responses import NextPageToken, PublicId, ResponseModel, UtcTimestamp
-from restante.accounts.agents import (
-    DESCRIPTION_PATTERN,
-    MAX_CAPABILITIES,
-    MAX_CLAIMS_PER_HOUR,
-    MAX_DESCRIPTION_LENGTH,
-    MAX_IN_FLIGHT,
-    add_agent,
-)
+from restante.accounts import agents
 from restante.accounts.agents import pause_agent as set_agent_paused
 from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
@@ -146,12 +139,14 @@ def _load_detail(session: Session, agent: Client) -> AgentDetail:
 
 
 Capabilities = Annotated[
-    list[Annotated[str, Field(max_length=128)]], Field(max_length=MAX_CAPABILITIES)
+    list[Annotated[str, Field(max_length=128)]], Field(max_length=agents.MAX_CAPABILITIES)
 ]
 Emails = Annotated[
     list[Annotated[str, Field(max_length=MAX_EMAIL_LENGTH)]], Field(max_length=MAX_ANSWERERS)
 ]
-Description = Annotated[str, Field(max_length=MAX_DESCRIPTION_LENGTH, pattern=DESCRIPTION_PATTERN)]
+Description = Annotated[
+    str, Field(max_length=agents.MAX_DESCRIPTION_LENGTH, pattern=agents.DESCRIPTION_PATTERN)
+]
 
 
 class CreateAgentRequest(RequestModel):
@@ -197,7 +192,7 @@ class UpdateAgentRequest(RequestModel):
         "and callbacks cannot claim, settle or commit in the inbox. The list replaces the current "
         "one. Case and duplicates are ignored.",
     )
-    max_in_flight: Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), JSON_INT] | None = Field(
+    max_in_flight: Annotated[int, Field(ge=1, le=agents.MAX_IN_FLIGHT), JSON_INT] | None = Field(
         default=None,
         description="The maximum number of events that the agent can hold at once. Null restores "
         "the server's default.",
@@ -208,13 +203,13 @@ class UpdateAgentRequest(RequestModel):
         "limit, publishing returns 429. Scheduled events have a separate limit of the same size. "
         "Null restores the server's default.",
     )
-    max_claims_per_hour: Annotated[int, Field(ge=1, le=MAX_CLAIMS_PER_HOUR), JSON_INT] | None = (
-        Field(
-            default=None,
-            description="The number of events that the agent can claim in an hour, including retries "
-            "and callback deliveries. The hour starts with the first claim. Beyond the limit, claims "
-            "return no events, with the reason `throttled`. Null removes the limit.",
-        )
+    max_claims_per_hour: (
+        Annotated[int, Field(ge=1, le=agents.MAX_CLAIMS_PER_HOUR), JSON_INT] | None
+    ) = Field(
+        default=None,
+        description="The number of events that the agent can claim in an hour, including retries "
+        "and callback deliveries. The hour starts with the first claim. Beyond the limit, claims "
+        "return no events, with the reason `throttled`. Null removes the limit.",
     )
 
 
@@ -266,7 +261,7 @@ def create_agent(
 ) -> CreateAgentResponse:
     """Create an agent and return its client secret."""
     reject_idempotency_key(call)
-    agent = add_agent(session, call.admin, **body.model_dump(exclude_none=True))
+    agent = agents.add_agent(session, call.admin, **body.model_dump(exclude_none=True))
     return CreateAgentResponse.of(agent)
 
 

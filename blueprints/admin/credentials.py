@@ -8,20 +8,12 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import ApiRequest, Router, responses, run_once, schemas
+from blueprints.api_common import ApiRequest, Router, responses, schemas
 from blueprints.api_common.fields import ListQuery, RequestModel
-from blueprints.api_common.idempotency import reject_idempotency_key
-from restante.auth.credentials import (
-    MAX_PUBLIC_KEYS,
-    add_key,
-    add_secret,
-    list_credentials,
-    read_credential,
-    revoke_credential,
-)
+from blueprints.api_common.idempotency import reject_idempotency_key, run_once
+from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.models.accounts import PrincipalKind
-from restante.models.auth import Credential
 from restante.permissions.roles import Permission
 
 router = Router(admin, tag="Credentials")
@@ -116,7 +108,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
     )
     def list_page(session: Session, call: ApiRequest, query: ListQuery) -> CredentialList:
         public_id = call.path[id_parameter]
-        page = list_credentials(session, call.admin, kind, public_id, **query.paging)
+        page = credentials.list_credentials(session, call.admin, kind, public_id, **query.paging)
         return CredentialList.of(page)
 
     @router.post(
@@ -125,7 +117,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
         access=any_permission(Permission.CREDENTIALS_WRITE),
         summary=f"Create a credential for {noun}",
         description="Generates a client secret, or registers a public key for "
-        f"`private_key_jwt`. A client can have 2 secrets and {MAX_PUBLIC_KEYS} public keys "
+        f"`private_key_jwt`. A client can have 2 secrets and {credentials.MAX_PUBLIC_KEYS} public keys "
         "at once. To rotate a secret, create a second one, deploy it and then revoke the "
         "first.\n\n"
         "A credential gives access to all of the client's scopes. Your token therefore needs "
@@ -151,9 +143,25 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
     def create(
         session: Session, call: ApiRequest, body: CreateCredentialRequest
     ) -> CreateCredentialResponse:
-        public_id = call.path[id_parameter]
-        credential, secret = _create_credential(session, call, kind, public_id, body)
-        return CreateCredentialResponse.of(credential, client_id=public_id, secret=secret)
+        caller, public_id = call.admin, call.path[id_parameter]
+        if body.type == "client_secret":
+            reject_idempotency_key(call)
+            if body.public_jwk is not None:
+                raise ValidationFailed.at(
+                    "/public_jwk", 'is allowed only when type is "public_jwk"'
+                )
+            credential, secret = credentials.add_secret(session, caller, kind, public_id)
+            return CreateCredentialResponse.of(credential, client_id=public_id, secret=secret)
+        jwk = body.public_jwk
+        if jwk is None:
+            raise ValidationFailed.at("/public_jwk", 'is required when type is "public_jwk"')
+        credential_id = run_once(
+            session,
+            call,
+            lambda: credentials.add_key(session, caller, kind, public_id, public_jwk=jwk).public_id,
+        )
+        credential = credentials.read_credential(session, caller, kind, public_id, credential_id)
+        return CreateCredentialResponse.of(credential, client_id=public_id)
 
     @router.delete(
         f"{prefix}/credentials/<credential_id>",
@@ -168,30 +176,10 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
     )
     def revoke(session: Session, call: ApiRequest, credential_id: str) -> RevokeCredentialResponse:
         public_id = call.path[id_parameter]
-        revoked_at = revoke_credential(session, call.admin, kind, public_id, credential_id)
+        revoked_at = credentials.revoke_credential(
+            session, call.admin, kind, public_id, credential_id
+        )
         return RevokeCredentialResponse(credential_id=credential_id, revoked_at=revoked_at)
-
-
-def _create_credential(
-    session: Session,
-    call: ApiRequest,
-    kind: PrincipalKind,
-    public_id: str,
-    body: CreateCredentialRequest,
-) -> tuple[Credential, str | None]:
-    caller = call.admin
-    if body.type == "client_secret":
-        reject_idempotency_key(call)
-        if body.public_jwk is not None:
-            raise ValidationFailed.at("/public_jwk", 'is allowed only when type is "public_jwk"')
-        return add_secret(session, caller, kind, public_id)
-    jwk = body.public_jwk
-    if jwk is None:
-        raise ValidationFailed.at("/public_jwk", 'is required when type is "public_jwk"')
-    credential_id = run_once(
-        session, call, lambda: add_key(session, caller, kind, public_id, public_jwk=jwk).public_id
-    )
-    return read_credential(session, caller, kind, public_id, credential_id), None
 
 
 _register_routes(PrincipalKind.AGENT, "/agents/<agent_id>", "an agent", schemas.AGENT_ID)

@@ -10,8 +10,9 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import ApiRequest, ApiResponse, Router, run_once, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, Router, schemas
 from blueprints.api_common.fields import AgentAddress, Reason, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel
 from restante.bulk.jobs import BulkRequest, read_job
 from restante.bulk.waiting_events import WaitingFilter

@@ -11,7 +11,8 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import ApiRequest, ApiResponse, Router, run_once, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, Router, schemas
+from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante.bulk import jobs
 from restante.ids import Prefix, decode_id

@@ -8,8 +8,9 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import ApiRequest, Router, responses, run_once
+from blueprints.api_common import ApiRequest, Router, responses
 from blueprints.api_common.fields import JSON_INT, Backoff, ListQuery, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
 from restante.errors import LimitReached

@@ -8,9 +8,10 @@ from pydantic import AliasPath, BaseModel, ConfigDict, Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import ApiRequest, Router, responses, run_once, schemas
+from blueprints.api_common import ApiRequest, Router, responses, schemas
 from blueprints.api_common.auth import any_of
 from blueprints.api_common.fields import AgentAddress, ListQuery, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
 from restante.models.sources import Outcome, Scheme

@@ -12,7 +12,6 @@ from blueprints.agents import (  # noqa: F401 - The import registers their route
     read,
     settle,
     signing_keys,
-    state,
     stream,
     turn,
 )

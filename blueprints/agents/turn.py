@@ -15,10 +15,11 @@ from sqlalchemy.orm import Session
 from blueprints.agents import settle
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, Value
-from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, run_once, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, schemas
 from blueprints.api_common.auth import Access
 from blueprints.api_common.endpoint import run_as_caller
 from blueprints.api_common.fields import JSON_INT, MAX_INT64, RequestModel, Slug
+from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.middleware import find_event_traceparent
 from blueprints.api_common.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
 from blueprints.api_common.problems import serialize_problem

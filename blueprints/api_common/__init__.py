@@ -27,6 +27,5 @@ handler's name as its operation id, and with the models' class names as schema n
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.api_common.call import ApiRequest, ApiResponse
 from blueprints.api_common.endpoint import Router
-from blueprints.api_common.idempotency import run_once
 
-__all__ = ["ApiRequest", "ApiResponse", "BodyLimit", "Router", "run_once"]
+__all__ = ["ApiRequest", "ApiResponse", "BodyLimit", "Router"]

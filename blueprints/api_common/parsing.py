@@ -22,13 +22,8 @@ from blueprints.api_common.auth import find_header_lines
 from blueprints.api_common.body_limits import SMALL_BODY_BYTES
 from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
+from restante.accounts import names
 from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
-from restante.accounts.names import (
-    NO_CONTROLS_MESSAGE,
-    NO_CONTROLS_PATTERN,
-    REASON_MESSAGE,
-    REASON_PATTERN,
-)
 from restante.coordination.memory import Precondition
 from restante.errors import PayloadTooLarge, RestanteError, ValidationFailed
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
@@ -49,8 +44,8 @@ _JSON_CONTENT_TYPE = re.compile(
 _VALID_IDEMPOTENCY_KEY = re.compile(r"[!-~](?:[ -~]{0,126}[!-~])?")
 _LENGTH_SUFFIX = re.compile(r" after validation, not (?:\d+|more)$")
 _MESSAGE_BY_PATTERN = {
-    NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE,
-    REASON_PATTERN: REASON_MESSAGE,
+    names.NO_CONTROLS_PATTERN: names.NO_CONTROLS_MESSAGE,
+    names.REASON_PATTERN: names.REASON_MESSAGE,
     TITLE_PATTERN: TITLE_MESSAGE,
     DESCRIPTION_PATTERN: DESCRIPTION_MESSAGE,
     "^[A-Za-z0-9_-]{1,64}$": "must be 1 to 64 letters, digits, hyphens or underscores",
@@ -295,8 +290,8 @@ def idempotency_key(request: Request) -> str | None:
         raise ValidationFailed.at("Idempotency-Key", "must be 1 to 128 visible ASCII characters")
     # WSGI joins repeated headers with a comma, but keys may contain one.
     if key is not None and "," in key:
-        names = [name.lower() for name, _ in find_header_lines(request.environ) or ()]
-        if names.count("idempotency-key") > 1:
+        sent = [name.lower() for name, _ in find_header_lines(request.environ) or ()]
+        if sent.count("idempotency-key") > 1:
             raise ValidationFailed.at(
                 "Idempotency-Key", "appears more than once. Send the header once."
             )

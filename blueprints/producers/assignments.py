@@ -8,16 +8,9 @@ from orjson import Fragment
 from pydantic import Field, model_validator
 from sqlalchemy.orm import Session
 
-from blueprints.api_common import (
-    ApiRequest,
-    ApiResponse,
-    BodyLimit,
-    Router,
-    fields,
-    run_once,
-    schemas,
-)
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
+from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination

@@ -16,10 +16,10 @@ from blueprints.api_common import (
     Router,
     fields,
     responses,
-    run_once,
     schemas,
 )
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
+from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.parsing import RAW_FIELDS
 from blueprints.api_common.raw_json import RawJson
 from blueprints.producers.blueprint import coordination

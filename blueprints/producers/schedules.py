@@ -12,16 +12,10 @@ from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
-from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, run_once, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, responses, schemas
 from blueprints.api_common.auth import PUBLISH_ACCESS, any_of
 from blueprints.api_common.fields import ListQuery, PrintableText, RequestModel
-from blueprints.api_common.responses import (
-    NextPageToken,
-    PageItems,
-    PublicId,
-    ResponseModel,
-    UtcTimestamp,
-)
+from blueprints.api_common.idempotency import run_once
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
 from restante.errors import (
@@ -106,17 +100,17 @@ class UpdateScheduleRequest(RequestModel):
     paused: bool | None = Field(None, description="True pauses the schedule, and false resumes it.")
 
 
-class CreatedSchedule(ResponseModel):
+class CreatedSchedule(responses.ResponseModel):
     """A new schedule."""
 
-    schedule_id: PublicId
-    next_at: UtcTimestamp = Field(description="The time of the first occurrence.")
+    schedule_id: responses.PublicId
+    next_at: responses.UtcTimestamp = Field(description="The time of the first occurrence.")
 
 
-class ScheduleSummary(ResponseModel):
+class ScheduleSummary(responses.ResponseModel):
     """A schedule without its event."""
 
-    schedule_id: PublicId
+    schedule_id: responses.PublicId
     name: str
     cron: str
     timezone: str
@@ -127,18 +121,18 @@ class ScheduleSummary(ResponseModel):
     paused_reason: str | None = Field(
         description="Why the schedule paused itself. Null if it is running or a caller paused it."
     )
-    next_at: UtcTimestamp | None = Field(
+    next_at: responses.UtcTimestamp | None = Field(
         description="The next occurrence. It is in the past while the occurrence is delayed, and "
         "null while the schedule is paused."
     )
     delayed_reason: str | None = Field(
         description="Why the occurrence at `next_at` is not published yet, such as a full inbox."
     )
-    last_published_at: UtcTimestamp | None = Field(
+    last_published_at: responses.UtcTimestamp | None = Field(
         description="When the last occurrence was published."
     )
     created_by: str = Field(description="The ID of the agent or service that created the schedule.")
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
 
 
 class Schedule(ScheduleSummary):
@@ -150,17 +144,17 @@ class Schedule(ScheduleSummary):
     )
 
 
-class ScheduleList(ResponseModel):
+class ScheduleList(responses.ResponseModel):
     """A page of schedules, oldest first."""
 
-    schedules: PageItems[ScheduleSummary]
-    next_page_token: NextPageToken
+    schedules: responses.PageItems[ScheduleSummary]
+    next_page_token: responses.NextPageToken
 
 
-class DeletedSchedule(ResponseModel):
+class DeletedSchedule(responses.ResponseModel):
     """A schedule that no longer exists."""
 
-    schedule_id: PublicId
+    schedule_id: responses.PublicId
     deleted: Literal[True]
 
 

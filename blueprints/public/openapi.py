@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
 from pathlib import Path
 from typing import Any
@@ -17,18 +17,9 @@ from orjson import OPT_INDENT_2, dumps, loads
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
+from blueprints.api_common import problems
 from blueprints.api_common.auth import public, requires
 from blueprints.api_common.endpoint import Endpoint, find_endpoint
-from blueprints.api_common.problems import (
-    MEDIA_TYPE,
-    PROBLEM_TYPES,
-    BodyTooLarge,
-    InternalError,
-    MalformedJson,
-    ProblemType,
-    UnsupportedMediaType,
-    problem_example,
-)
 from blueprints.api_common.schemas import (
     AGENT_ID,
     CALLBACK_ID,
@@ -46,7 +37,7 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
 
 PROBLEM = {"$ref": "#/components/schemas/Problem"}
-SERVER_ERRORS = (InternalError, errors.Overloaded, errors.OutcomeUnknown)
+SERVER_ERRORS = (problems.InternalError, errors.Overloaded, errors.OutcomeUnknown)
 COMMON_ERRORS = (
     errors.AmbiguousCredentials,
     # Only the most common signature and digest errors are listed. /problems has them all.
@@ -62,7 +53,7 @@ COMMON_ERRORS = (
     *SERVER_ERRORS,
 )
 IDEMPOTENCY_ERRORS = (errors.IdempotencyKeyReused, errors.IdempotencyInFlight)
-BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
+BODY_ERRORS = (problems.MalformedJson, problems.BodyTooLarge, problems.UnsupportedMediaType)
 
 COMPONENT_HEADERS: dict[str, Any] = {
     "X-Request-Id": {
@@ -140,8 +131,8 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
 
 def problem_responses(*possible: type[errors.RestanteError]) -> dict[str, Any]:
     """Return the error responses by status."""
-    by_status: dict[int, list[ProblemType]] = defaultdict(list)
-    for kind in dict.fromkeys(PROBLEM_TYPES[error] for error in possible):
+    by_status: dict[int, list[problems.ProblemType]] = defaultdict(list)
+    for kind in dict.fromkeys(problems.PROBLEM_TYPES[error] for error in possible):
         by_status[kind.status].append(kind)
     return {str(status): describe_problems(by_status[status]) for status in sorted(by_status)}
 
@@ -151,7 +142,7 @@ def _json_content(content: dict[str, Any], names: AbstractSet[str]) -> dict[str,
     return {"application/json": {**content, "examples": examples}}
 
 
-def describe_problems(kinds: list[ProblemType]) -> dict[str, Any]:
+def describe_problems(kinds: list[problems.ProblemType]) -> dict[str, Any]:
     """Describe an error response that is one of these problem types, all with the same status."""
     examples = {kind.slug: {"$ref": f"#/components/examples/{kind.slug}"} for kind in kinds}
     headers_by_status = {
@@ -163,7 +154,7 @@ def describe_problems(kinds: list[ProblemType]) -> dict[str, Any]:
     return {
         "description": "; ".join(f"[{kind.slug}]({kind.type}): {kind.title}" for kind in kinds),
         "headers": header_refs(*headers_by_status.get(kinds[0].status, [])),
-        "content": {MEDIA_TYPE: {"schema": PROBLEM, "examples": examples}},
+        "content": {problems.MEDIA_TYPE: {"schema": PROBLEM, "examples": examples}},
     }
 
 
@@ -178,8 +169,11 @@ def header_refs(*names: str) -> dict[str, Any]:
 def component_examples() -> dict[str, Any]:
     """Return an example of each problem type, by slug."""
     return {
-        problem_type.slug: {"summary": problem_type.title, "value": problem_example(problem_type)}
-        for problem_type in PROBLEM_TYPES.values()
+        problem_type.slug: {
+            "summary": problem_type.title,
+            "value": problems.problem_example(problem_type),
+        }
+        for problem_type in problems.PROBLEM_TYPES.values()
     }
 
 
@@ -446,8 +440,8 @@ def _load_static_paths() -> dict[str, Any]:
         errors.NotFound,
         *SERVER_ERRORS,
         errors.SourceSignatureInvalid,
-        MalformedJson,
-        BodyTooLarge,
+        problems.MalformedJson,
+        problems.BodyTooLarge,
         errors.RecipientRefused,
         errors.InboxFull,
     )
@@ -459,21 +453,21 @@ def _load_static_paths() -> dict[str, Any]:
             "summary": f"Get a card at its {name} URL",
         }
         paths[f"/a2a/{{agent_id}}/{path}"] = {"get": card | names}
-    _add_rpc_problems(paths["/mcp"], (BodyTooLarge, UnsupportedMediaType))
-    _add_rpc_problems(paths["/a2a/{agent_id}"], (BodyTooLarge, ProtocolDisabled, errors.InboxFull))
+    _add_rpc_problems(paths["/mcp"], problems.BodyTooLarge, problems.UnsupportedMediaType)
+    _add_rpc_problems(
+        paths["/a2a/{agent_id}"], problems.BodyTooLarge, ProtocolDisabled, errors.InboxFull
+    )
     return paths
 
 
-def _add_rpc_problems(
-    path: dict[str, Any], extra_errors: Iterable[type[errors.RestanteError]]
-) -> None:
+def _add_rpc_problems(path: dict[str, Any], *extra_errors: type[errors.RestanteError]) -> None:
     """Add problem responses to a JSON-RPC endpoint. Some statuses can also have a JSON-RPC error."""
     responses = path["post"]["responses"]
-    for status, problems in problem_responses(*COMMON_ERRORS, *extra_errors).items():
+    for status, response in problem_responses(*COMMON_ERRORS, *extra_errors).items():
         if rpc_error := responses.get(status):
-            problems["description"] = f"{rpc_error['description']} Or: {problems['description']}"
-            problems["content"] |= rpc_error["content"]
-        responses[status] = problems
+            response["description"] = f"{rpc_error['description']} Or: {response['description']}"
+            response["content"] |= rpc_error["content"]
+        responses[status] = response
 
 
 def _build_operation(

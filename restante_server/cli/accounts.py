@@ -31,12 +31,7 @@ from restante.models.members import Member
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
 from restante_server.cli import base
-from restante_server.cli.if_missing import (
-    describe_creation,
-    get_or_create,
-    if_missing_option,
-    print_creation,
-)
+from restante_server.cli.if_missing import describe_creation, get_or_create, print_creation
 from restante_server.cli.output import (
     format_cell,
     print_notice,
@@ -326,7 +321,7 @@ def _serialize_agent(client: Client) -> dict[str, Any]:
     is_flag=True,
     help="Allow this tenant's agents to call the API without HTTP message signatures (RFC 9421).",
 )
-@if_missing_option
+@base.if_missing_option
 def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
     """Create a tenant called NAME."""
     found, is_new = get_or_create(
@@ -344,7 +339,7 @@ def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
 @base.command("create", examples=["restante project create --tenant acme shop"])
 @base.tenant_option
 @click.argument("slug")
-@if_missing_option
+@base.if_missing_option
 def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     """Create a project in a tenant.
 
@@ -389,7 +384,7 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
     help="What the agent does, in at most 1,000 characters. Other agents see it in the directory.",
 )
 @click.option("--a2a", is_flag=True, help=A2A_HELP)
-@if_missing_option
+@base.if_missing_option
 def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) -> None:
     """Create an agent and print its credentials.
 
@@ -421,7 +416,7 @@ def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) ->
     "--name", required=True, metavar="NAME", help="The service's name, unique in the tenant."
 )
 @click.option("--scope", "scopes", multiple=True, required=True, metavar="SCOPE", help=SCOPE_HELP)
-@if_missing_option
+@base.if_missing_option
 def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missing: bool) -> None:
     """Create a service and print its credentials.
 

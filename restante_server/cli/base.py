@@ -161,6 +161,11 @@ def tenant_option(callback: Callback) -> Callback:
 json_option = click.option("--json", is_flag=True, help="Print the result as a JSON object.")
 """Every command gets this as its last option, unless the command places it elsewhere."""
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
+if_missing_option = click.option(
+    "--if-missing",
+    is_flag=True,
+    help="If it already exists, leave it unchanged, print no secret and exit with status 0.",
+)
 pagination_options = combine_options(
     click.option(
         "--limit",

@@ -10,13 +10,8 @@ from sqlalchemy.orm import Session
 from restante.audit.chain import lock_platform_chain
 from restante.auth.oauth import login_clients
 from restante.models.auth import OAuthClient
-from restante_server.cli.base import Group, pagination_options
-from restante_server.cli.if_missing import (
-    describe_creation,
-    get_or_create,
-    if_missing_option,
-    print_creation,
-)
+from restante_server.cli.base import Group, if_missing_option, pagination_options
+from restante_server.cli.if_missing import describe_creation, get_or_create, print_creation
 from restante_server.cli.output import print_page, print_result, serialize_fields
 from restante_server.cli.transactions import command_audit_context, run
 

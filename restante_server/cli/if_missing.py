@@ -1,4 +1,4 @@
-"""The `--if-missing` option, which lets a script repeat a command that creates something."""
+"""Implement `--if-missing`, which lets a script repeat a command that creates something."""
 
 from __future__ import annotations
 
@@ -16,12 +16,6 @@ from restante_server.cli.transactions import open_database
 
 Existing = TypeVar("Existing")
 New = TypeVar("New")
-
-if_missing_option = click.option(
-    "--if-missing",
-    is_flag=True,
-    help="If it already exists, leave it unchanged, print no secret and exit with status 0.",
-)
 
 
 def get_or_create(

@@ -19,13 +19,8 @@ from restante.models.auth import Login
 from restante.models.members import LinkPurpose, Member, Role
 from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import print_members
-from restante_server.cli.base import TENANT_HELP, Group, combine_options
-from restante_server.cli.if_missing import (
-    describe_creation,
-    get_or_create,
-    if_missing_option,
-    print_creation,
-)
+from restante_server.cli.base import TENANT_HELP, Group, combine_options, if_missing_option
+from restante_server.cli.if_missing import describe_creation, get_or_create, print_creation
 from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.public_url import find_public_url
 from restante_server.cli.transactions import command_audit_context, run, select_tenant

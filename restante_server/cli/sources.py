@@ -25,7 +25,7 @@ from restante.sources import secrets as source_secrets
 from restante.sources.providers import PROVIDERS
 from restante.storage.clock import format_timestamp
 from restante_server.cli import base
-from restante_server.cli.if_missing import describe_creation, get_or_create, if_missing_option
+from restante_server.cli.if_missing import describe_creation, get_or_create
 from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import get_admin_caller, run_as_admin
@@ -134,7 +134,7 @@ def source() -> None:
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @setting_options
 @secret_option
-@if_missing_option
+@base.if_missing_option
 def create(
     tenant: str,
     name: str,

@@ -13,13 +13,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from restante.auth.server_keys import ServerKeys
+from restante.callbacks import scheduler
 from restante.callbacks.delivery import Delivery
 from restante.callbacks.relay import LeaseProgress, Relay
-from restante.callbacks.scheduler import (
-    MAX_LEASES,
-    CallbackLease,
-    Capacity,
-)
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.models.auth import KeyPurpose
@@ -69,8 +65,10 @@ class WebhookJob(Job):
     def __init__(self, relay: Relay) -> None:
         super().__init__(relay.database, "callbacks", 1.0, due=DueQuery(Callback.due_at))
         self._relay = relay
-        self._threads = ThreadPoolExecutor(MAX_LEASES, thread_name_prefix="restante-webhook")
-        self._running: dict[Future[int], CallbackLease] = {}
+        self._threads = ThreadPoolExecutor(
+            scheduler.MAX_LEASES, thread_name_prefix="restante-webhook"
+        )
+        self._running: dict[Future[int], scheduler.CallbackLease] = {}
 
     def finish(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
@@ -79,7 +77,7 @@ class WebhookJob(Job):
         self._running = {
             future: lease for future, lease in self._running.items() if not future.done()
         }
-        capacity = Capacity.from_running(self._running.values())
+        capacity = scheduler.Capacity.from_running(self._running.values())
         if capacity.free <= 0:
             return {"turns": 0}
         leased = self._relay.acquire_leases(capacity)
@@ -90,7 +88,7 @@ class WebhookJob(Job):
             return {"turns": len(started), "sent": sum(future.result() for future in started)}
         return {"turns": len(started), "more": int(leased.has_more)}
 
-    def _deliver(self, lease: CallbackLease) -> int:
+    def _deliver(self, lease: scheduler.CallbackLease) -> int:
         try:
             return self._relay.run_lease(lease)
         except Exception as error:  # noqa: BLE001 - Nothing else would report it.

@@ -10,6 +10,7 @@ from itertools import chain
 
 from restante.ids import Prefix, encode_id
 from restante.schedules import occurrences
+from restante.schedules.occurrences import Occurrence
 from restante_server.jobs.base import Job, JobResult, log_failure
 from restante_server.jobs.round_robin import RoundRobin
 
@@ -33,9 +34,7 @@ def publish_due_occurrences(job: Job) -> JobResult:
     return {**counts, "more": int(counts["published"] > 0)}
 
 
-def _list_batches(
-    job: Job, skipped: Sequence[bytes]
-) -> dict[tuple[occurrences.Occurrence, ...], bytes]:
+def _list_batches(job: Job, skipped: Sequence[bytes]) -> dict[tuple[Occurrence, ...], bytes]:
     """Return the due batches, each with the tenant whose turn it uses."""
     batches = job.database.run(
         partial(occurrences.list_due, limit=MAX_OCCURRENCES_PER_PASS, skip_tenants=skipped)
@@ -45,8 +44,8 @@ def _list_batches(
 
 
 def _publish(
-    job: Job, batch: Sequence[occurrences.Occurrence], counts: Counter[str], *, wait: bool
-) -> Sequence[occurrences.Occurrence]:
+    job: Job, batch: Sequence[Occurrence], counts: Counter[str], *, wait: bool
+) -> Sequence[Occurrence]:
     """Publish a batch, or else each of its occurrences alone. Return those that were skipped."""
     if job.is_stopping:
         return ()
@@ -64,7 +63,7 @@ def _publish(
     return result.skipped
 
 
-def _record_failure(job: Job, occurrence: occurrences.Occurrence, error: Exception) -> None:
+def _record_failure(job: Job, occurrence: Occurrence, error: Exception) -> None:
     """Pause or delay the schedule. If the database is unavailable, this ends the pass."""
     if not isinstance(error, occurrences.EXPECTED_ERRORS):
         message = "Could not publish the occurrence of a schedule."

@@ -13,13 +13,7 @@ from sqlalchemy import Engine
 from restante.errors import RestanteError
 from restante_server.leak_test import inbox_checks, schema_checks
 from restante_server.leak_test.crash_checks import CrashPlan, check_no_loss
-from restante_server.leak_test.sandbox import (
-    CheckResult,
-    GuaranteeViolated,
-    Sandbox,
-    create_sandbox,
-    expect,
-)
+from restante_server.leak_test.sandbox import GuaranteeViolated, Sandbox, create_sandbox, expect
 
 CHECKS: dict[str, Callable[[Sandbox], str]] = {
     "unique_idempotency": schema_checks.check_unique_idempotency,
@@ -31,6 +25,15 @@ CHECKS: dict[str, Callable[[Sandbox], str]] = {
     "replay": inbox_checks.check_redrive,
     "quarantine_is_kept": inbox_checks.check_quarantine_is_kept,
 }
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The result of one check. `detail` says what was tested, or what went wrong."""
+
+    name: str
+    ok: bool
+    detail: str
 
 
 @dataclass

@@ -184,15 +184,6 @@ class GuaranteeViolated(Exception):
     """A guarantee was violated. The message says which one, and what was observed."""
 
 
-@dataclass(frozen=True, slots=True)
-class CheckResult:
-    """The result of one check. `detail` says what was tested, or what went wrong."""
-
-    name: str
-    ok: bool
-    detail: str
-
-
 def expect(condition: object, message: str) -> None:
     """Raise `GuaranteeViolated` with `message` unless `condition` is true."""
     if not condition:

@@ -37,7 +37,7 @@ ROLE_DESCRIPTIONS = {
 
 @blueprint.get("/members")
 @permission_required(Permission.MEMBERS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of members, sorted by email address."""
     page = manage.list_members(session, current_user.admin, **forms.paging(PAGE_SIZE))
     return render_template("console/access/members.html", page=page)
@@ -187,7 +187,7 @@ def _render_form(error: forms.FormError | None = None) -> Response:
 
 def _render_link(
     session: Session, member: Member, secret: str, *, is_recovery: bool = False
-) -> ResponseReturnValue:
+) -> str:
     return render_template(
         "console/access/member_link.html",
         member=member,

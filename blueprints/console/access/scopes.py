@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -39,7 +38,7 @@ _WITHDRAWN, _GIVEN, _WHY = "removed: ", "added: ", "reason: "
 
 @blueprint.get("/scopes")
 @permission_required(Permission.AGENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of agents with their scopes."""
     admin, args = current_user.admin, request.args
     slugs = load_slugs(session)
@@ -66,7 +65,7 @@ def index(session: Session) -> ResponseReturnValue:
 
 @blueprint.get("/scopes/history")
 @permission_required(Permission.AUDIT_READ)
-def history(session: Session) -> ResponseReturnValue:
+def history(session: Session) -> str:
     """List granted and withdrawn scopes, newest first."""
     admin, agent = current_user.admin, request.args.get("agent") or None
     page = list_entries(

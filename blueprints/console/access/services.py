@@ -60,7 +60,7 @@ PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
 
 @blueprint.get("/services")
 @permission_required(Permission.AGENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of services, sorted by name."""
     args = request.args
     name_part, status = args.get("name", "").strip()[:190], args.get("state", type=ClientStatus)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -19,14 +18,14 @@ blueprint = Blueprint("callback_attempts", __name__)
 
 @blueprint.get("/callbacks/attempts/<attempt_id>")
 @permission_required(Permission.CALLBACKS_READ)
-def show(session: Session, attempt_id: str) -> ResponseReturnValue:
+def show(session: Session, attempt_id: str) -> str:
     """Show an attempt's result and request headers."""
     return _render_attempt(read_attempt(session, current_user.admin, attempt_id))
 
 
 @blueprint.post("/callbacks/attempts/<attempt_id>/response")
 @permission_required(Permission.CALLBACKS_DEBUG)
-def show_response(session: Session, attempt_id: str) -> ResponseReturnValue:
+def show_response(session: Session, attempt_id: str) -> str:
     """Show an attempt with its response excerpt. This is a POST because it writes an audit entry."""
     detail = read_attempt(session, current_user.admin, attempt_id, with_excerpt=True)
     return _render_attempt(detail)
@@ -40,7 +39,7 @@ def redirect_from_response(session: Session, attempt_id: str) -> Response:
     return redirect(url_for(".show", attempt_id=attempt_id), 303)
 
 
-def _render_attempt(detail: AttemptDetail) -> ResponseReturnValue:
+def _render_attempt(detail: AttemptDetail) -> str:
     return render_template(
         "console/callbacks/callback_attempt.html",
         detail=detail,

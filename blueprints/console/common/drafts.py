@@ -63,7 +63,8 @@ def save_interrupted_bulk_form(session: Session, member: Member) -> str | None:
     if request.path not in map(url_for, BULK_FORMS.values()):
         return None
     names = _BULK_FIELDS | SELECTION_FIELDS
-    fields = [(name, value) for name, value in request.values.items(multi=True) if name in names]
+    submitted: MultiDict[str, str] = request.values
+    fields = [(name, value) for name, value in submitted.items(multi=True) if name in names]
     draft_id = save_draft(session, member, Draft(_BULK_DRAFT, None, tuple(fields)))
     return f"{request.path}?{DRAFT_FIELD}={draft_id}"
 

@@ -1,4 +1,4 @@
-"""Console responses with their security headers, and safe redirect targets.
+"""Console responses with their security headers, CSV downloads and safe redirect targets.
 
 A redirect target that comes from the request must be a console page. This prevents open redirects
 (RFC 9700, section 4.11).
@@ -6,6 +6,8 @@ A redirect target that comes from the request must be a console page. This preve
 
 from __future__ import annotations
 
+import csv
+import io
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -45,6 +47,9 @@ MAX_URL_LENGTH = 8_192
 _MAX_STORED_URL_LENGTH = 180
 _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
+CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
+# The characters that start a spreadsheet formula, also in full width and after spaces.
+_FORMULA = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r\n]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,3 +214,16 @@ def url_after_sign_in() -> str:
     # All tabs share the cookie, so a form's own field wins, even if it is empty.
     url = request.form.get(NEXT_FIELD, cookies.read_cookie(cookies.NEXT_COOKIE))
     return safe_next_url(url) or home_url()
+
+
+def escape_csv_cell(text: str | None) -> str:
+    """Prefix text with an apostrophe if a spreadsheet would run it as a formula."""
+    value = text or ""
+    return f"'{value}" if _FORMULA.match(value) else value
+
+
+def format_csv_row(cells: Iterable[str | None]) -> str:
+    """Return one line of CSV (RFC 4180) with every cell quoted and escaped."""
+    text = io.StringIO()
+    csv.writer(text, quoting=csv.QUOTE_ALL).writerow(map(escape_csv_cell, cells))
+    return text.getvalue()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -29,7 +28,7 @@ ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
 
 @blueprint.get("/assignments")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List assignments, the unroutable ones first."""
     admin, args = current_user.admin, request.args
     state = forms.read_state_filter(AssignmentState)

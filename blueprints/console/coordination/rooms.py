@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flask import Blueprint, render_template
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
 from blueprints.console.common import current_user, permission_required
@@ -19,7 +18,7 @@ ROOMS_PER_PAGE = 25
 
 @blueprint.get("/rooms")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List rooms, newest first."""
     page = list_rooms(session, current_user.admin, **paging(ROOMS_PER_PAGE))
     return render_template(

@@ -31,16 +31,8 @@ from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import find_answer
 from restante.questions.listing import audit_reads
+from restante.reporting import event_detail
 from restante.reporting.conversations import load_thread
-from restante.reporting.event_detail import (
-    EventDetail,
-    VisibleContent,
-    find_pull_request_url,
-    inspect_event,
-    load_result,
-    read_content,
-    read_payload,
-)
 from restante.reporting.event_labels import load_labels
 from restante.reporting.event_questions import list_questions
 from restante.reporting.inboxes import read_inbox
@@ -72,7 +64,9 @@ def show(session: Session, event_id: str) -> Response:
 @permission_required(Permission.EVENTS_READ)
 def open_payload(session: Session, event_id: str) -> Response:
     """Redirect to the event with its payload. As a POST, no other site can cause the audited read."""
-    inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Or NotFound.
+    event_detail.inspect_event(
+        session, current_user.admin, decode_id(Prefix.EVENT, event_id)
+    )  # Or NotFound.
     view = seal(session, "", purpose=request.path)
     return redirect(url_for(".show_payload", event_id=event_id, view=view), 303)
 
@@ -90,8 +84,10 @@ def show_payload(session: Session, event_id: str) -> Response:
     """Show an event with its payload and result, and audit it. Without a valid `view`, redirect."""
     admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
     if unseal(session, request.args.get("view", ""), purpose=request.path) is not None:
-        return _render_event(session, event_id, content=read_content(session, admin, raw_id))
-    inspect_event(session, admin, raw_id)  # Raises NotFound.
+        return _render_event(
+            session, event_id, content=event_detail.read_content(session, admin, raw_id)
+        )
+    event_detail.inspect_event(session, admin, raw_id)  # Raises NotFound.
     return redirect(url_for(".show", event_id=event_id), 303)
 
 
@@ -99,7 +95,9 @@ def show_payload(session: Session, event_id: str) -> Response:
 @permission_required(Permission.EVENTS_READ)
 def download(session: Session, event_id: str) -> Response:
     """Return the exact payload as a file. The member must be allowed to see it unredacted."""
-    payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
+    payload = event_detail.read_payload(
+        session, current_user.admin, decode_id(Prefix.EVENT, event_id)
+    )
     if payload is None:
         raise NotFound
     return attachment(payload, "application/json", f"{event_id}.json")
@@ -143,12 +141,12 @@ def _render_event(
     event_id: str,
     error: FormError | None = None,
     *,
-    content: VisibleContent | None = None,
+    content: event_detail.VisibleContent | None = None,
     confirming_cancel: bool = False,
 ) -> Response:
     admin = current_user.admin
     raw_id = decode_id(Prefix.EVENT, event_id)
-    event = inspect_event(session, admin, raw_id)
+    event = event_detail.inspect_event(session, admin, raw_id)
     chain = load_chain(
         session, admin, raw_id if event.envelope["hops"] else None, limit=MAX_CHAIN_EVENTS
     )
@@ -164,7 +162,7 @@ def _render_event(
     keeps_result = shows_result and is_background_request() and "has_result" in request.args
     result = content and content.result
     if shows_result and not (content or keeps_result):
-        result = load_result(session, admin, raw_id)
+        result = event_detail.load_result(session, admin, raw_id)
         audit([event.event_id], reason="result", once=is_background_request())
     is_waiting = event.status in (Status.SCHEDULED, Status.PENDING)
     wait = find_wait(session, admin.tenant_id, raw_id) if raw_id and is_waiting else None
@@ -186,7 +184,7 @@ def _render_event(
         confirming_cancel=confirming_cancel,
         event=event,
         labels=load_labels(session, admin, listed_ids + [item.event_id for item in chain]),
-        pull_request=find_pull_request_url(session, admin, event_id),
+        pull_request=event_detail.find_pull_request_url(session, admin, event_id),
         result=result,
         keeps_result=keeps_result,
         timeline=timeline,
@@ -224,7 +222,7 @@ def _render_event(
     )
 
 
-def _find_assignment_id(event: EventDetail) -> str | None:
+def _find_assignment_id(event: event_detail.EventDetail) -> str | None:
     """Return the id of the event's assignment, which is stored as its correlation id."""
     text: str | None = event.envelope["correlation_id"]
     is_work = event.type == WORK_ASSIGNMENT and decode_id(Prefix.ASSIGNMENT, text or "")

@@ -7,18 +7,16 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.common import current_user, forms, permission_required
-from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.filters import plural
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
-from blueprints.console.common.responses import attachment
+from blueprints.console.common.responses import CSV_MEDIA_TYPE, attachment, format_csv_row
 from blueprints.console.inboxes.agent import render_agent_page
 from restante.accounts.agents import pause_agent, pause_agents
 from restante.audit.entries import Action
@@ -64,7 +62,7 @@ EXPORT_COLUMNS = (
 
 @blueprint.get("/inboxes")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of inboxes, filtered and sorted by the query string."""
     query = parse_inbox_query(request.args)
     page: Page[inboxes.InboxOverview] = Page([])
@@ -277,10 +275,10 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
         detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
         raise forms.InvalidInput(detail, title="No agents selected", back_url=query.url(page))
     count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
-    inboxes = plural(count, "inbox", "inboxes")
+    changed = plural(count, "inbox", "inboxes")
     if count:
         note = "A paused inbox still receives events, but its agent cannot claim them."
-        flash(f"Paused {inboxes}. {note}" if paused else f"Resumed {inboxes}.")
+        flash(f"Paused {changed}. {note}" if paused else f"Resumed {changed}.")
     return redirect(query.url(page), 303)
 
 

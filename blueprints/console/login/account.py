@@ -30,7 +30,7 @@ blueprint = Blueprint("account", __name__)
 
 @blueprint.get("/account")
 @login_required
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> Response:
     """List the member's passkeys and sessions. `?rename=` opens the form for one passkey."""
     return render_account(session, renaming=request.args.get("rename"))
 
@@ -98,7 +98,7 @@ def _draw_qr_code(text: str) -> Markup:
 
 @blueprint.post("/account/notifications")
 @permission_required(Permission.EVENTS_READ)
-def save_notifications(session: Session) -> ResponseReturnValue:
+def save_notifications(session: Session) -> Response:
     """Save the URL, the format and the token. They are secrets, so the form is never a draft."""
     settings = app_state().settings
     try:

@@ -14,10 +14,12 @@ from werkzeug.exceptions import MethodNotAllowed, NotFound
 from blueprints.api_common.auth import public, requires
 from blueprints.console.common import cookies, responses
 from blueprints.console.common.guard import check_host, check_public_request
+from blueprints.console.common.responses import ErrorPage
 from blueprints.console.common.user import anonymous_origin
 from restante.members import oidc_users
 from restante.members.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
 from restante.members.oidc_state import InvalidState
+from restante.members.oidc_users import OidcFailure, UnknownUserReason
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import release_permit
 
@@ -95,7 +97,7 @@ def _render_failure(failure: oidc_users.LoginFailed, flow: OidcFlow) -> Response
         sudo_url=failure.sudo_return_path
         and responses.url_with_next("console.sudo.new", failure.sudo_return_path),
     )
-    if failure.reason is oidc_users.OidcFailure.PROVIDER:
+    if failure.reason is OidcFailure.PROVIDER:
         response.headers["Retry-After"] = "10"
     return response
 
@@ -116,93 +118,91 @@ def _require_provider() -> OidcFlow:
     return flow
 
 
-_ACCOUNT_FAILURES = (*oidc_users.UnknownUserReason, oidc_users.OidcFailure.REQUIRED_CLAIM)
+_ACCOUNT_FAILURES = (*UnknownUserReason, OidcFailure.REQUIRED_CLAIM)
 """The failures whose page shows the email address and offers to use another account."""
 
-_FAILURE_PAGES: dict[oidc_users.LoginFailureReason, responses.ErrorPage] = {
-    InvalidState.EXPIRED: responses.ErrorPage(
+_FAILURE_PAGES: dict[oidc_users.LoginFailureReason, ErrorPage] = {
+    InvalidState.EXPIRED: ErrorPage(
         400,
         "This sign-in request is no longer valid",
         f"The request is unknown, already used or more than 10 minutes old. {_START_AGAIN}",
     ),
-    InvalidState.OTHER_BROWSER: responses.ErrorPage(
+    InvalidState.OTHER_BROWSER: ErrorPage(
         400, "This sign-in was started in another browser", _START_AGAIN
     ),
-    oidc_users.UnknownUserReason.UNKNOWN: responses.ErrorPage(
+    UnknownUserReason.UNKNOWN: ErrorPage(
         403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite this email address."
     ),
-    oidc_users.UnknownUserReason.TAKEN: responses.ErrorPage(
+    UnknownUserReason.TAKEN: ErrorPage(
         403,
         _UNKNOWN_USER,
         "This email address is linked to a different account at the identity provider. Ask your "
         "server administrator to unlink that account by running restante member unbind.",
     ),
-    oidc_users.UnknownUserReason.NO_GROUP: responses.ErrorPage(
+    UnknownUserReason.NO_GROUP: ErrorPage(
         403,
         _UNKNOWN_USER,
         "You are not in a group that has access to Restante. Ask your identity provider's "
         "administrator to add you to such a group.",
     ),
-    oidc_users.UnknownUserReason.TOO_MANY_GROUPS: responses.ErrorPage(
+    UnknownUserReason.TOO_MANY_GROUPS: ErrorPage(
         403,
         "The identity provider did not send your groups",
         "You are in more groups than the identity provider can list. Ask your server administrator "
         "to check the server log.",
     ),
-    oidc_users.OidcFailure.REQUIRED_CLAIM: responses.ErrorPage(
+    OidcFailure.REQUIRED_CLAIM: ErrorPage(
         403,
         _UNKNOWN_USER,
         "This account is not allowed to use Restante. Sign in with your organization's account.",
     ),
-    oidc_users.UnknownUserReason.UNVERIFIED: responses.ErrorPage(
+    UnknownUserReason.UNVERIFIED: ErrorPage(
         403,
         "Your email address is not verified",
         "Verify your email address with the identity provider, then sign in again. If it is "
         "already verified, ask your server administrator to check the server log.",
     ),
-    oidc_users.UnknownUserReason.NO_EMAIL: responses.ErrorPage(
+    UnknownUserReason.NO_EMAIL: ErrorPage(
         403,
         "The identity provider did not send an email address",
         "Restante identifies members by email address. Ask your server administrator to check "
         "the identity provider's settings.",
     ),
-    oidc_users.UnknownUserReason.DISABLED: responses.ErrorPage(
+    UnknownUserReason.DISABLED: ErrorPage(
         403,
         "Your account is disabled",
         f"{_ASK_ADMIN} to enable it. If the whole tenant is suspended, ask your server administrator.",
     ),
-    oidc_users.OidcFailure.DENIED: responses.ErrorPage(
+    OidcFailure.DENIED: ErrorPage(
         403,
         "The identity provider denied the sign-in",
         "Try again, or ask your identity provider's administrator for access.",
     ),
-    oidc_users.OidcFailure.PROVIDER: responses.ErrorPage(
+    OidcFailure.PROVIDER: ErrorPage(
         502,
         "The identity provider is unavailable",
         "Try again in a moment. If the problem continues, ask your server administrator to check "
         "the server log and run restante doctor.",
     ),
-    oidc_users.OidcFailure.TOKEN: responses.ErrorPage(
+    OidcFailure.TOKEN: ErrorPage(
         400,
         "The identity provider's response is invalid",
         "Try again. If the problem continues, ask your server administrator to check the audit log.",
     ),
-    oidc_users.OidcFailure.SESSION_OVER: responses.ErrorPage(
-        400, "Your session has expired", "Sign in again."
-    ),
-    oidc_users.OidcFailure.OTHER_PERSON: responses.ErrorPage(
+    OidcFailure.SESSION_OVER: ErrorPage(400, "Your session has expired", "Sign in again."),
+    OidcFailure.OTHER_PERSON: ErrorPage(
         403,
         "You signed in with a different account",
         "Confirm your identity with the account that started this session. "
         "Nothing was changed, and you are still signed in.",
     ),
-    oidc_users.OidcFailure.NOT_REAUTHENTICATED: responses.ErrorPage(
+    OidcFailure.NOT_REAUTHENTICATED: ErrorPage(
         403,
         "Your identity was not confirmed",
         "The identity provider did not ask you to sign in again. Sign out of the identity "
         "provider and try again, or confirm with a sign-in link.",
     ),
-    oidc_users.OidcFailure.NO_AUTH_TIME: responses.ErrorPage(
+    OidcFailure.NO_AUTH_TIME: ErrorPage(
         403,
         "Your identity was not confirmed",
         "The identity provider did not say when you last signed in. Confirm with a sign-in link, "

@@ -68,7 +68,7 @@ def create(session: Session) -> ResponseReturnValue:
 
 @blueprint.post("/account/passkeys/<passkey_id>/rename")
 @login_required
-def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
+def rename(session: Session, passkey_id: str) -> Response:
     """Rename a passkey."""
     name = request.form.get("name", "")
     try:

@@ -152,7 +152,7 @@ def sign_out(session: Session) -> Response:
 
 @blueprint.get("/signed-out")
 @requires(public("confirms the sign-out"))
-def signed_out() -> ResponseReturnValue:
+def signed_out() -> str:
     """Confirm the sign-out, and link to the identity provider's sign-out page if it has one."""
     check_public_request(None)
     flow = app_state().oidc_flow
@@ -174,7 +174,7 @@ def _render_invalid_link(failure: links.LinkRejected) -> ResponseReturnValue:
 
 @blueprint.get("/sign-in/which")
 @login_required
-def choose_tenant(session: Session) -> ResponseReturnValue:
+def choose_tenant(session: Session) -> str:
     """List the tenants in which the signed-in person is a member."""
     return render_template(
         "console/login/select_tenant.html",

@@ -101,7 +101,7 @@ def start_oidc() -> Response:
 
 @blueprint.get("/sign-in/again/kept/<draft_id>")
 @login_required
-def show_draft(session: Session, draft_id: str) -> ResponseReturnValue:
+def show_draft(session: Session, draft_id: str) -> str:
     """Show the form that was saved before re-authentication, ready to be submitted."""
     draft = read_draft(session, current_user, draft_id)
     form = None if draft is None else find_sudo_form(draft.action)

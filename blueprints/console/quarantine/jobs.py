@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -24,7 +23,7 @@ PAGE_SIZE = 25
 
 @blueprint.get("/jobs")
 @permission_required(Permission.QUARANTINE_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List bulk jobs, newest first."""
     page = jobs.list_jobs(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template(
@@ -36,7 +35,7 @@ def index(session: Session) -> ResponseReturnValue:
 
 @blueprint.get("/jobs/<job_id>")
 @permission_required(Permission.QUARANTINE_READ)
-def show(session: Session, job_id: str) -> ResponseReturnValue:
+def show(session: Session, job_id: str) -> str:
     """Show a job."""
     admin = current_user.admin
     job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))

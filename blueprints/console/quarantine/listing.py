@@ -38,7 +38,7 @@ MAX_SHARES = 5
 
 @blueprint.get("/quarantine")
 @permission_required(Permission.QUARANTINE_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List the causes of failure, most frequent first, with the jobs that are running."""
     admin = current_user.admin
     selection = parse_filter(session, request.args)

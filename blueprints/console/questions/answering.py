@@ -7,7 +7,6 @@ from itertools import count, takewhile
 from typing import Any
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -33,14 +32,14 @@ PAGE_SIZE = 25
 
 @blueprint.get("/questions")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List the questions that the member can answer now, oldest first."""
     return _render_list(session, "console/questions/open.html", listing.list_open)
 
 
 @blueprint.get("/questions/answered")
 @permission_required(Permission.EVENTS_READ)
-def answered(session: Session) -> ResponseReturnValue:
+def answered(session: Session) -> str:
     """List the answers in the member's inboxes, newest first."""
     return _render_list(session, "console/questions/answered.html", listing.list_answered)
 
@@ -131,9 +130,7 @@ def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, o
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
 
 
-def _render_list(
-    session: Session, template: str, load_page: Callable[..., Page[Any]]
-) -> ResponseReturnValue:
+def _render_list(session: Session, template: str, load_page: Callable[..., Page[Any]]) -> str:
     person, token = current_user.member, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)

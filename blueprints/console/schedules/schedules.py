@@ -9,7 +9,6 @@ from typing import Any
 
 import orjson
 from flask import Blueprint, redirect, render_template, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
@@ -79,7 +78,7 @@ class ScheduleForm(TimeForm):
 
 @blueprint.get("/schedules")
 @permission_required(Permission.SCHEDULES_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of schedules, oldest first."""
     page = manage.list_schedules(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template(

@@ -105,7 +105,7 @@ class NewSourceForm(SourceForm):
 
 @blueprint.get("/sources")
 @permission_required(Permission.SOURCES_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of sources with their health, sorted by name."""
     page = manage.list_sources(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template("console/sources/sources.html", page=page, refusal_window=REFUSAL_WINDOW)
@@ -147,7 +147,7 @@ def create(session: Session) -> Response:
 
 @blueprint.get("/sources/<source_id>")
 @permission_required(Permission.SOURCES_READ)
-def show(session: Session, source_id: str) -> ResponseReturnValue:
+def show(session: Session, source_id: str) -> str:
     """Show a source's URL, set-up steps, delivery counts and settings."""
     source = manage.get_source(session, current_user.admin, source_id)
     agents = load_recipients(session, source.tenant_id, source.recipients, [source.project.slug])
@@ -195,7 +195,7 @@ def update(session: Session, source_id: str) -> Response:
 
 @blueprint.get("/sources/<source_id>/delete")
 @permission_required(Permission.SOURCES_WRITE)
-def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
+def confirm_delete(session: Session, source_id: str) -> str:
     """Explain what deleting the source does, and ask for confirmation."""
     source = manage.get_source(session, current_user.admin, source_id)
     return render_template("console/sources/source_delete.html", source=source)

@@ -10,18 +10,16 @@ from typing import Any
 
 import orjson
 from flask import Blueprint, render_template, request
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
-from blueprints.console.common.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.common.filter_bar import with_query
 from blueprints.console.common.forms import InvalidInput, join_errors, paging, parse_times
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.responses import attachment
+from blueprints.console.common.responses import CSV_MEDIA_TYPE, attachment, format_csv_row
 from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries, read_entry
@@ -75,7 +73,7 @@ EXPORT_COLUMNS = (
 
 @blueprint.get("/audit")
 @permission_required(Permission.AUDIT_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of entries, newest first."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
@@ -99,7 +97,7 @@ def index(session: Session) -> ResponseReturnValue:
 
 @blueprint.get("/audit/entries/<entry_id>")
 @permission_required(Permission.AUDIT_READ)
-def show(session: Session, entry_id: str) -> ResponseReturnValue:
+def show(session: Session, entry_id: str) -> str:
     """Show an entry and its position in the hash chain."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
@@ -115,7 +113,7 @@ def show(session: Session, entry_id: str) -> ResponseReturnValue:
 
 @blueprint.get("/audit/verification")
 @permission_required(Permission.AUDIT_READ)
-def verify(session: Session) -> ResponseReturnValue:
+def verify(session: Session) -> str:
     """Verify the next batch of the chain. The page requests further batches until it is done."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)

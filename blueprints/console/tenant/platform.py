@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from flask import Blueprint, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
@@ -34,7 +33,7 @@ ENTRIES_PER_PAGE = 15
 
 @blueprint.get("/platform")
 @permission_required(Permission.TENANTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """Show the server's version, database, processes and keys."""
     now = database_now(session)
     keys = list_server_keys(session, now)
@@ -89,7 +88,7 @@ def resume_tenant(session: Session, tenant_id: str) -> Response:
 
 @blueprint.get("/platform/audit")
 @permission_required(Permission.PLATFORM_AUDIT_READ)
-def audit(session: Session) -> ResponseReturnValue:
+def audit(session: Session) -> str:
     """List the audit entries that belong to no tenant."""
     page = list_entries(session, None, **paging(ENTRIES_PER_PAGE))
     actors, targets = [e.actor_id for e in page.items], [e.target for e in page.items]

@@ -86,12 +86,9 @@ def describe_error(error: errors.RestanteError) -> str:
         recipients = ", ".join(error.members.get("recipients", ()))
         return f"These recipients do not exist or have no access to the project: {recipients}."
     if isinstance(error, errors.ValidationFailed):
-        return describe_invalid_arguments(
-            [
-                (_name_argument(item["pointer"]), item["detail"])
-                for item in error.members.get("errors", ())
-            ]
-        )
+        items = error.members.get("errors", ())
+        problems = [(_name_argument(item["pointer"]), item["detail"]) for item in items]
+        return describe_invalid_arguments(problems)
     if isinstance(error, errors.InsufficientScope) and error.scopes:
         # The API's message says to request another token, which a model cannot do.
         return f"This connection lacks a permission. It needs {' and '.join(error.scopes)}."

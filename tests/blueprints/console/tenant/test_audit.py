@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from sqlalchemy import update
 
-from blueprints.console.common.csv_format import escape_csv_cell
+from blueprints.console.common.responses import escape_csv_cell
 from blueprints.console.tenant import audit
 from blueprints.console.tenant.audit import EXPORT_COLUMNS
 from restante.accounts.names import display_names
