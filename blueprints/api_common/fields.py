@@ -34,7 +34,9 @@ MAX_DURATION_SECONDS = 100 * 366 * 86_400
 class RequestModel(BaseModel):
     """The base of request bodies. Unknown fields are rejected, and types are not coerced."""
 
-    model_config = ConfigDict(extra="forbid", strict=True, frozen=True, hide_input_in_errors=True)
+    model_config = ConfigDict(
+        extra="forbid", strict=True, frozen=True, hide_input_in_errors=True, defer_build=True
+    )
 
     def dump_changes(self, *, ignore_null: Container[str]) -> dict[str, Any]:
         """Return the fields that were sent. A null in one of `ignore_null` counts as omitted."""
@@ -45,7 +47,9 @@ class RequestModel(BaseModel):
 class QueryModel(BaseModel):
     """The base of query strings. Each parameter may appear only once."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
+    model_config = ConfigDict(
+        extra="forbid", frozen=True, hide_input_in_errors=True, defer_build=True
+    )
 
 
 class EmptyRequest(RequestModel):
