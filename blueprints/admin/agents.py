@@ -166,7 +166,7 @@ class CreateAgentRequest(RequestModel):
     """The name, description, capabilities and grants of a new agent."""
 
     name: Name = Field(
-        description="A name that is unique among the tenant's agents, including removed ones. "
+        description="A name that is unique among agents and services, including removed ones. "
         "It cannot be changed, and must not be `me` or look like an ID."
     )
     description: Description | None = Field(

@@ -36,7 +36,7 @@ class CreateServiceRequest(RequestModel):
     """The name and scopes of a new service."""
 
     name: Name = Field(
-        description="A name that is unique among the tenant's services, including removed ones."
+        description="A name that is unique among agents and services, including removed ones."
     )
     scopes: Annotated[Grants, Field(min_length=1)] = Field(
         description="The scopes that the service may request. They cannot be changed later."

@@ -161,16 +161,15 @@ def enroll_client(
         with_secret: If false, the client gets no credential, and its `client_secret` is empty.
 
     Raises:
-        ValidationFailed: The name is invalid or taken.
+        ValidationFailed: The name is invalid, or an agent or a service has it.
         LimitReached: The tenant has no room for another client of this kind.
     """
     check_name(name)
     caps.lock_tenant_row(session, tenant_id)
-    if find_client_id(session, tenant_id, kind, name) is not None:
-        article = "an agent" if kind is PrincipalKind.AGENT else "a service"
-        raise ValidationFailed.at(
-            "/name", f"must be unique, but {article} named {name!r} already exists"
-        )
+    for other, noun in ((PrincipalKind.AGENT, "an agent"), (PrincipalKind.SERVICE, "a service")):
+        if find_client_id(session, tenant_id, other, name) is not None:
+            detail = f"must be unique, but {noun} named {name!r} already exists"
+            raise ValidationFailed.at("/name", detail)
     cap = caps.AGENTS if kind is PrincipalKind.AGENT else caps.SERVICES
     is_live = Client.status != ClientStatus.REMOVED.value
     cap.reserve(session, tenant_id, Client.__table__, Client.kind == kind.value, is_live)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from sqlalchemy import update
 
 from restante.bulk import waiting_events
+from restante.models.accounts import Client
 from tests.blueprints.admin.test_erasure import world
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.administration import audited, faults
@@ -52,7 +54,9 @@ def test_dry_run_counts_the_events_that_match_every_field(
         assert count(admin, **filters) == 0
     assert audited(world, by=admin) == []
 
-    world.service("acme", "bob", ["tenant:events:publish"])
+    world.service("acme", "twin", ["tenant:events:publish"])
+    rename = update(Client).filter_by(name="twin").values(name="bob")  # As in an older database.
+    world.state.database.run(lambda s: s.execute(rename))
     assert faults(admin.post(PATH, {"filter": {"producer": "bob"}, "dry_run": True})) == [
         "/filter/producer"
     ]

@@ -67,8 +67,7 @@ def test_duplicate_names_are_rejected(database: TestDatabase, tenant_id: bytes) 
     assert (
         "already" in refusal(database, lambda s: create_agent(s, tenant_id, name="bob"))["detail"]
     )
-    # an agent and a service may share a name, and so may agents of two tenants
-    database.run(lambda s: create_service(s, tenant_id, name="bob", scopes=["tenant:audit:read"]))
+    # Agents of two tenants may share a name.
     other = database.run(lambda s: create_tenant(s, "other", require_signatures=False))
     database.run(lambda s: create_agent(s, other.id, name="bob"))
     database.run(lambda s: create_project(s, other.id, "p1"))
