@@ -171,12 +171,11 @@ def _iter_groups(
             named = search_by_name(session, admin, prefix, query, limit=limit)
             links = [Result(_build_url(Location(prefix, each.id)), each.name) for each in named]
             yield _PAGES[prefix].title, links
+    titles = values.titles.items()
+    yield "Event titles", [Result(_build_url(Location(Prefix.EVENT, i)), t) for i, t in titles]
     for field, (title, endpoint) in _EVENT_VALUES.items():
-        path = url_for(endpoint)
-        yield (
-            title,
-            [Result(with_query(path, {field: value}), value) for value in values.by_field[field]],
-        )
+        path, found = url_for(endpoint), values.by_field[field]
+        yield title, [Result(with_query(path, {field: value}), value) for value in found]
     if current_user.can(Permission.QUARANTINE_READ):
         errors = search_errors(session, admin, query, limit=limit)
         yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]

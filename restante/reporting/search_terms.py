@@ -1,4 +1,4 @@
-"""Find event types, senders, correlation IDs and ordering keys by a part of their text."""
+"""Find event titles, types, senders, correlation IDs and ordering keys by a part of their text."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from sqlalchemy import String, cast, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
+from restante.accounts.tenants import load_redacted_paths
+from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import join_content
 from restante.lifecycle import Status
@@ -28,10 +30,12 @@ class EventValues(NamedTuple):
 
     Attributes:
         by_field: The matches for `type`, `sender`, `correlation_id` and `ordering_key`.
+        titles: The matching titles by public event id, newest first, and then the scheduled ones.
         scanned_to: The oldest event that was searched, or None if there are no older ones.
     """
 
     by_field: dict[str, list[str]]
+    titles: dict[str, str]
     scanned_to: EventKey | None
 
 
@@ -72,22 +76,24 @@ def load_event_values(
     newest, scanned_to = limit_to_step(session, newest, EventFilter())
     scheduled, _ = limit_to_step(session, select_in_order(tenant_id, later), later)
     escaped = orjson.dumps(text)[1:-1].decode()
-    values: dict[str, set[str]] = {
-        field: set() for field in ("type", "sender", "correlation_id", "ordering_key")
-    }
+    values = {field: set[str]() for field in ("type", "sender", "correlation_id", "ordering_key")}
+    titles: dict[str, str] = {}
+    max_titles = 0 if load_redacted_paths(session, admin) else limit  # Any rule hides titles.
     for query, sender, envelope in (
         (join_content(newest), InboxEvent.sender, EventContent.envelope),
         (scheduled, ScheduledEvent.sender, ScheduledEvent.envelope),
     ):
         may_match = contains_text(cast(envelope, String), escaped)
-        for row in session.execute(query.with_only_columns(sender, envelope).where(may_match)):
+        for row in session.execute(query.add_columns(sender, envelope).where(may_match)):
             fields = orjson.loads(row.envelope) | {"sender": row.sender}
             for field, found in values.items():
                 found.add(fields[field] or "")
+            if len(titles) < max_titles and rank_matches(text, [fields.get("title") or ""]):
+                titles[encode_id(Prefix.EVENT, row.event_id)] = fields["title"]
     exact = select(EventCorrelation.event_id).filter_by(
         tenant_id=tenant_id, correlation_hash=hash_key(text)
     )
     if session.scalar(exact.limit(1)) is not None:
         values["correlation_id"].add(text)
     ranked = {field: rank_matches(text, found)[:limit] for field, found in values.items()}
-    return EventValues(ranked, scanned_to)
+    return EventValues(ranked, titles, scanned_to)

@@ -108,3 +108,19 @@ def test_search_says_how_far_it_looked_and_continues(
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="rival@example.com")
     assert search(rival, "checkout-7707-eu") == search(rival, "bo") == {}
+
+
+def test_search_finds_titles_unless_they_are_hidden(
+    world: World, admin: Browser, alice: Caller
+) -> None:
+    (event,) = alice.publish(alice, title="Slow <login> page")
+    alice.publish(alice, title="Check the login later", delay_seconds=60)
+    operator = signed_in(world, email="operator@example.com")
+    found = {"Event titles": ["Slow <login> page", "Check the login later"]}
+    assert search(operator, "LOGIN") == found
+    assert operator.page.one("a", href=f"/events/{event['event_id']}")
+    admin.get("/settings")
+    admin.send("/settings", redacted_paths="/iban")
+    assert (search(admin, "login"), search(operator, "login")) == (found, {})
+    world.tenant("rival", "main")
+    assert search(signed_in(world, tenant="rival", email="rival@example.com"), "login") == {}
