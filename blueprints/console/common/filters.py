@@ -25,6 +25,8 @@ _BLANK = (
 _GAP = re.compile(_BLANK + "{5,}")
 _UNUSUAL_BLANK = re.compile(r"(?![ \n\t]|(?<=[\u2139-\u27ff\U0001f300-\U0001faff])\ufe0f)" + _BLANK)
 """A blank other than a space, a line feed, a tab or the selector that completes an emoji."""
+_STRAY_NON_JOINER = re.compile(r"(?<![\u0620-\u06ff])\u200c|\u200c(?![\u0620-\u06ff])")
+"""A zero-width non-joiner outside a word in Arabic script. Persian needs those inside words."""
 _TERMS = {
     "claimed": "in progress",
 }
@@ -67,11 +69,11 @@ def untrusted(text: str | None, max_length: int = _MAX_TEXT_LENGTH) -> Markup:
 
 def highlight(text: str, wanted: str) -> Markup:
     """Escape text as `untrusted` does, in full, and mark the first match of `wanted` in any case."""
-    found = re.search(re.escape(wanted), text, re.IGNORECASE) if wanted else None
-    if found is None:
+    text, wanted = escape_invisible(text), escape_invisible(wanted)
+    if not wanted or not (found := re.search(re.escape(wanted), text, re.IGNORECASE)):
         return untrusted(text, len(text))
     parts = (text[: found.start()], found[0], text[found.end() :])
-    return Markup("<bdi>{}<mark>{}</mark>{}</bdi>").format(*map(escape_invisible, parts))
+    return Markup("<bdi>{}<mark>{}</mark>{}</bdi>").format(*parts)
 
 
 def untrusted_block(text: str, *, exact: bool = False, keep_gaps: bool = False) -> Markup:
@@ -106,6 +108,7 @@ def escape_invisible(text: str, keep: str = "") -> str:
     """Replace excess combining marks, and control characters except `keep`, with Unicode escapes."""
     if text.isascii() and text.isprintable():
         return text
+    text, keep = _STRAY_NON_JOINER.sub(r"\\u200c", text), keep + "\u200c"
     kinds = {character: unicodedata.category(character) for character in set(text).difference(keep)}
     marks = {character for character, kind in kinds.items() if kind in ("Mn", "Me")}
     invisible = (c for c, kind in kinds.items() if kind[0] == "C" or kind in ("Zl", "Zp"))

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from blueprints.console.common import filters
 from blueprints.console.common.filters import age, error_trace, full_stop, plural, untrusted_block
 from blueprints.console.common.json_viewer import view_json
 
@@ -49,3 +50,11 @@ def test_gaps_in_json_and_traces_are_folded(blank: str) -> None:
 def test_padding_hides_nothing_of_a_proposal(padding: object) -> None:
     tree = view_json({"padding": padding, "then": {"command": "touch ran"}}, whole=True).tree
     assert ("touch ran" in tree, "<details>" in tree) == (True, False)
+
+
+def test_non_joiner_is_kept_only_inside_a_persian_word() -> None:
+    word = "می\u200cروم"
+    assert filters.escape_invisible(word) == word
+    for text in ("ad\u200cmin", "می\u200c", "می\u200c\u200cروم"):
+        assert filters.escape_invisible(text) == text.replace("\u200c", r"\u200c")
+    assert "\u200c" not in filters.untrusted_block(word, exact=True)
