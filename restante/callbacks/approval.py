@@ -168,8 +168,12 @@ def check_decision(
     stops = transition in (CallbackTransition.SUSPEND, CallbackTransition.REJECT)
     admin.require(Permission.CALLBACKS_SUSPEND if stops else Permission.CALLBACKS_WRITE)
     hook = get_callback(session, admin.tenant_id, public_id)
+    return hook, _needs_change(hook, transition)
+
+
+def _needs_change(hook: Callback, transition: CallbackTransition) -> bool:
     results = {status for (_, each), status in STATUS_TRANSITIONS.items() if each is transition}
-    return hook, hook.status not in results and bool(status_after(hook, transition))
+    return hook.status not in results and bool(status_after(hook, transition))
 
 
 def apply_decision(
@@ -194,14 +198,13 @@ def apply_decision(
             already delivers the agent's events in one of the projects.
     """
     check_reason(reason)
-    hook, needs_change = check_decision(session, admin, public_id, transition)
-    if not needs_change:
-        return hook
+    hook, _ = check_decision(session, admin, public_id, transition)
     becomes_active = transition in (CallbackTransition.APPROVE, CallbackTransition.RESUME)
     if becomes_active:
         lock_principal(session, hook.agent_id)  # Activate one of its callbacks at a time.
     hook = lock_callback(session, admin.tenant_id, hook.id)
-    status_after(hook, transition)
+    if not _needs_change(hook, transition):
+        return hook
     if becomes_active and hook.url != url:
         raise CallbackConflict(
             "The callback's URL changed during this request. Review the new URL, then retry."

@@ -15,6 +15,7 @@ from restante.callbacks.scheduler import Capacity
 from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
 from restante.models.callbacks import CallbackMode
+from restante.storage.lookups import lock_principal
 from testkit.factories import make_tenant
 from tests.blueprints.support.callbacks import SECRET
 from tests.restante.callbacks.fakes import VERBS, Hooks
@@ -90,3 +91,22 @@ def test_only_one_relay_leases_a_callback(database: TestDatabase) -> None:
         *(lambda relay=relay: relay.acquire_leases(Capacity()).leases for relay in relays)
     )
     assert sorted(len(turns) for turns in outcomes) == [0, 0, 0, 1]
+
+
+@pytest.mark.servers_only
+def test_two_approvals_of_one_callback_both_succeed(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hooks, inbox = Hooks(database), make_tenant(database).agent(verbs=VERBS)
+    url = check_callback_url("https://hooks.example.com/", Policy())
+    wanted = CallbackConfig(url, CallbackMode.DELIVER, ("p",), 1)
+    callback, _ = hooks.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)
+    both_checked = threading.Barrier(2)
+
+    def lock_together(*args: Any) -> None:
+        both_checked.wait(20)
+        lock_principal(*args)
+
+    monkeypatch.setattr("restante.callbacks.approval.lock_principal", lock_together)
+    outcomes = together(*[lambda: hooks.decide(callback, CallbackTransition.APPROVE)] * 2)
+    assert not [outcome for outcome in outcomes if isinstance(outcome, Exception)]
