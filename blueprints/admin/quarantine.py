@@ -30,12 +30,11 @@ from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
-from restante.quarantine.selection import FailureFilter
+from restante.quarantine.selection import MAX_JOB_EVENTS, FailureFilter
 
 router = Router(admin, tag="Quarantine")
 
 
-MAX_EVENT_IDS = 10_000
 UNKNOWN_ID = bytes(16)
 """An ID that matches no project."""
 
@@ -203,7 +202,7 @@ class BulkFields(fields.RequestModel):
         description="Selects events by their attributes. Provide either this or `event_ids`.",
     )
     event_ids: (
-        Annotated[list[fields.IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None
+        Annotated[list[fields.IdText], Field(min_length=1, max_length=MAX_JOB_EVENTS)] | None
     ) = Field(default=None, description="The IDs of the events. Provide either this or `filter`.")
     reason: fields.Reason | None = Field(
         None,

@@ -47,7 +47,12 @@ from restante_server.extensions import app_state
 router = Router(agents, tag="Claims", delivery=True)
 
 
-MAX_MEMORY_WRITES = 1000
+MAX_ITEMS, ITEMS_PER_ASK = 1000, 10
+"""A turn cannot be split, and on SQLite all other transactions wait for it."""
+_SIZE_RULE = (
+    f"A turn can have {MAX_ITEMS:,} settlements, memory writes and new events in total, and a "
+    f"release with `ask` counts as {ITEMS_PER_ASK}."
+)
 _SETTLING_PARTS = ("ack", "release", "reject")
 
 
@@ -119,7 +124,7 @@ class TurnRequest(RequestModel):
     reject: Annotated[list[settle.RejectItem], _OneOrMany()] | None = Field(
         default=None, description="The events to move to quarantine."
     )
-    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = Field(
+    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_ITEMS)] | None = Field(
         default=None, description="The memory keys to set or delete. Each key may appear only once."
     )
     publish: (
@@ -134,6 +139,11 @@ class TurnRequest(RequestModel):
     @model_validator(mode="after")
     def _validate_parts(self) -> TurnRequest:
         settle.validate_settlements(self, *_SETTLING_PARTS)
+        size = sum(len(part or ()) for part in (self.ack, self.reject, self.memory))
+        size += sum(ITEMS_PER_ASK if item.ask else 1 for item in self.release or ())
+        size += sum(len(m.recipients) * (1 + len(m.payload.siblings)) for m in self.publish or ())
+        if size > MAX_ITEMS:
+            raise ValidationFailed.at("", f"The turn has {size:,} items. Split it. {_SIZE_RULE}")
         keys: set[tuple[str, str]] = set()
         for index, write in enumerate(self.memory or ()):
             agent_memory.check_key(write.key, f"/memory/{index}/key")
@@ -255,7 +265,7 @@ _PUBLISHED_EXAMPLE = {
     "`failures` field lists the failed parts. The token needs the scopes for every part.\n\n"
     "A turn with `memory` or `publish` requires an `Idempotency-Key`. A retry with the same key "
     "returns the original response, even after the lease has ended. With a new key, the turn "
-    "fails if it acknowledges a completed event.",
+    f"fails if it acknowledges a completed event.\n\n{_SIZE_RULE}",
     examples={
         "reply and memory write": {
             "ack": [_ACK_EXAMPLE],

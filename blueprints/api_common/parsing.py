@@ -31,6 +31,7 @@ from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.instrumentation import read_traceparent
 from restante_server.extensions import app_state
+from restante_server.fairness.scheduler import pace
 
 M = TypeVar("M", bound=BaseModel)
 RAW_FIELDS = frozenset({"payload", "result", "progress"})
@@ -223,6 +224,7 @@ def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = 
     try:
         return model.__pydantic_validator__.validate_python(value)
     except ValidationError as error:
+        pace()  # There can be 100,000 errors.
         raise ValidationFailed(errors=_convert_errors(error, is_query=False)) from None
 
 

@@ -30,7 +30,7 @@ from restante.storage.tenant_status import not_suspended
 JOB_RETENTION = timedelta(days=30)
 """How long a job is kept after it has ended."""
 PRUNE_BATCH_SIZE = 10
-"""The number of jobs to delete per transaction. Each can have 50,000 remaining events."""
+"""The number of jobs to delete per transaction. Each can have 10,000 remaining events."""
 
 
 def skip_canary(session: Session, admin: AdminCaller, job_id: bytes | None) -> None:

@@ -128,9 +128,7 @@ def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
         .with_for_update(skip_locked=True)
     )
     if job_id is not None:
-        session.execute(
-            update(BulkJob).where(BulkJob.job_id == job_id).values(due_at=now + JOB_LEASE)
-        )
+        session.execute(update(BulkJob).filter_by(job_id=job_id).values(due_at=now + JOB_LEASE))
     return job_id
 
 
@@ -190,7 +188,6 @@ def run_batch(
         _update_job(session, job_id, **ended, amended_payload=None)
         close_resolved_jobs(session, job.tenant_id)
         return 0
-    first, last = items[0].ordinal, items[-1].ordinal
     processed = _apply_to_all(
         session, job, _lock_eligible(session, job, [i.event_id for i in items])
     )
@@ -199,12 +196,8 @@ def run_batch(
         "skipped": BulkJob.skipped + len(items) - len(processed),
     }
     canary_values = start_canary(session, processed[0]) if is_canary and processed else {}
-    deleted = change_rows(
-        session,
-        delete(BulkJobItem).where(
-            BulkJobItem.job_id == job_id, BulkJobItem.ordinal.between(first, last)
-        ),
-    )
+    in_batch = BulkJobItem.ordinal.between(items[0].ordinal, items[-1].ordinal)
+    deleted = change_rows(session, delete(BulkJobItem).filter_by(job_id=job_id).where(in_batch))
     if deleted != len(items) or not _update_job(session, job_id, **counts, **canary_values):
         raise BatchConflict
     return len(items)
@@ -279,37 +272,18 @@ def _apply_to_all(session: Session, job: BulkJob, event_ids: Sequence[bytes]) ->
 
 def _apply_action(session: Session, job: BulkJob, event_id: bytes) -> None:
     by = Actor(ActorKind(job.actor_kind), job.actor_id)
-    actor = by.label
+    event = session, job.tenant_id, event_id
     match job.action:
         case BulkAction.REDRIVE:
-            redrive.redrive(
-                session,
-                job.tenant_id,
-                event_id,
-                actor=actor,
-                reason=job.reason,
-                force=job.forced,
-            )
+            redrive.redrive(*event, actor=by.label, reason=job.reason, force=job.forced)
         case BulkAction.DISCARD:
-            redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
+            redrive.discard(*event, actor=by.label, reason=job.reason)
         case BulkAction.AMEND:
-            amend.amend(
-                session,
-                job.tenant_id,
-                event_id,
-                not_null(job.amended_payload),
-                by=by,
-                reason=job.reason,
-                force=job.forced,
-            )
+            payload = not_null(job.amended_payload)
+            amend.amend(*event, payload, by=by, reason=job.reason, force=job.forced)
 
 
 def _update_job(session: Session, job_id: bytes, *conditions: Any, **values: Any) -> bool:
     """Update the job if it is still running, and return whether it was."""
-    changed = change_rows(
-        session,
-        update(BulkJob)
-        .where(BulkJob.job_id == job_id, BulkJob.state == JobState.RUNNING, *conditions)
-        .values(values),
-    )
-    return bool(changed)
+    running = update(BulkJob).filter_by(job_id=job_id, state=JobState.RUNNING)
+    return bool(change_rows(session, running.where(*conditions).values(values)))

@@ -117,25 +117,24 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
         .where(ScheduledEvent.due_at.is_not(None))
     )
 
-    def search(
-        query: AnySelect, table: Any, project_id: Any, envelope: Any, limit: int
-    ) -> list[Any]:
+    def search(query: AnySelect, table: Any, project_id: Any, envelope: Any) -> list[Any]:
         conditions = _build_conditions(session, tenant_id, filters, project_id, envelope)
+        # These columns save reading the envelopes of events that cannot match.
+        labels = ((table.c.type, filters.type), (table.c.sender, filters.sender))
+        conditions += [column == value for column, value in labels if value]
         if filters.event_ids:
             conditions.append(table.c.event_id.in_(filters.event_ids))
         if filters.since is not None:
             conditions.append(table.c.available_at >= filters.since)
         if filters.until is not None:
             conditions.append(table.c.available_at < filters.until)
-        return list(session.execute(query.where(*conditions).limit(limit)).all())
+        return list(session.execute(query.where(*conditions).limit(limit - len(found))).all())
 
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
-    limit, found = MAX_JOB_EVENTS + 1, []
+    limit, found = MAX_JOB_EVENTS + 1, list[Any]()
     if filters.status is not Status.PENDING:
         columns = ScheduledEvent
-        found = search(
-            scheduled, ScheduledEvent.__table__, columns.project_id, columns.envelope, limit
-        )
+        found = search(scheduled, ScheduledEvent.__table__, columns.project_id, columns.envelope)
         found.sort(key=itemgetter(0))
     if filters.status is not Status.SCHEDULED:
         envelope, now, rest = EventContent.envelope, database_now(session), []
@@ -144,7 +143,7 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
                 InboxEvent, EventContent, indexes.is_event_of(EventContent.__table__)
             )
             query = query.prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            rest += search(query, InboxEvent.__table__, project_id, envelope, limit - len(found))
+            rest += search(query, InboxEvent.__table__, project_id, envelope)
         found += sorted(rest, key=itemgetter(0), reverse=True)
     recipients = {event_id: recipient_id for _, event_id, recipient_id in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
@@ -205,15 +204,10 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
     """Return the public id of the producer with this name, or else the address as it is."""
     if _PUBLIC_ID.fullmatch(address):
         return address
+    queries = {k.prefix: select(Client.principal_id).filter_by(kind=k) for k in CLIENT_KINDS}
     public_ids = [
         encode_id(prefix, row_id)
-        for prefix, query in (
-            *(
-                (kind.prefix, select(Client.principal_id).where(Client.kind == kind.value))
-                for kind in CLIENT_KINDS
-            ),
-            (Prefix.SOURCE, select(Source.source_id)),
-        )
+        for prefix, query in (queries | {Prefix.SOURCE: select(Source.source_id)}).items()
         for row_id in session.scalars(query.filter_by(tenant_id=tenant_id, name=address))
     ]
     if len(public_ids) > 1:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import count
 from typing import TypeVar
 
 from sqlalchemy.orm import Session
@@ -143,7 +142,7 @@ def _collect_results(
 ) -> list[T]:
     """Return the successful outcomes, and append the others to `errors`."""
     succeeded: list[T] = []
-    for index, outcome in zip(count(), outcomes, strict=False):
+    for index, outcome in enumerate(outcomes):
         if isinstance(outcome, engine_errors.RestanteError):
             errors.append((part, index, outcome))
         else:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, delete, func, or_, select, update
+from sqlalchemy import ColumnElement, delete, or_, select, update
 from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.accounts.admin import AdminCaller
@@ -47,6 +47,7 @@ from restante.models.inbox import (
 from restante.models.schedules import Schedule
 from restante.permissions.roles import Permission
 from restante.schedules.template import load_template
+from restante.storage.loading import count_rows
 
 SCAN_SIZE = 500
 """The number of events that one transaction examines."""
@@ -78,23 +79,11 @@ def start_agent_erasure(session: Session, admin: AdminCaller, public_id: str, re
     )
     if job_id is None:
         total = sum(
-            session.execute(
-                select(func.count()).where(table.c.recipient_id == agent.id)
-            ).scalar_one()
-            for table in (
-                ScheduledEvent.__table__,
-                InboxEvent.__table__,
-                ArchivedEvent.__table__,
-            )
+            count_rows(session, select(model.recipient_id).filter_by(recipient_id=agent.id))
+            for model in (ScheduledEvent, InboxEvent, ArchivedEvent)
         )
         job_id = insert_job(
-            session,
-            admin,
-            BulkAction.ERASE,
-            reason,
-            agent_id=agent.id,
-            matched=total,
-            total=total,
+            session, admin, BulkAction.ERASE, reason, agent_id=agent.id, matched=total, total=total
         )
     reason = f"{encode_id(Prefix.JOB, job_id)}: {reason}"
     admin.record(session, Action.AGENT_ERASE, agent.public_id, reason=reason)
@@ -151,10 +140,7 @@ _SEGMENTS = (
     _Segment(ScheduledEvent.event_id),
     _Segment(InboxEvent.sequence_number),
     _Segment(ArchivedEvent.sequence_number),
-    _Segment(
-        ArchivedEvent.event_id,
-        (ArchivedEvent.sequence_number.is_(None),),
-    ),
+    _Segment(ArchivedEvent.event_id, (ArchivedEvent.sequence_number.is_(None),)),
 )
 
 
@@ -212,9 +198,7 @@ def _erase_published_events(batch: _Batch, after: str) -> str | None:
     for recipient_id in [bytes.fromhex(inbox_hex)] if within else recipient_ids:
         if events := _list_events(batch.session, recipient_id, within, SCAN_SIZE):
             return f"{recipient_id.hex()} {_erase_published_among(batch, events)}"
-    if within:
-        return inbox_hex
-    return _last_key(recipient_ids)
+    return inbox_hex if within else _last_key(recipient_ids)
 
 
 def _erase_published_among(batch: _Batch, events: Sequence[tuple[str, bytes]]) -> str:
@@ -262,12 +246,10 @@ def _erase_tasks(batch: _Batch, after: str) -> str | None:
 def _delete_schedules(batch: _Batch, after: str) -> str | None:
     """Delete the schedules that the agent created, or that publish to no other agent."""
     ids = batch.next_keys(Schedule.schedule_id, after, Schedule.tenant_id == batch.tenant_id)
-    for row in batch.session.execute(
-        select(Schedule.__table__).where(Schedule.schedule_id.in_(ids))
-    ).all():
-        if row.created_by == batch.public_id or {*load_template(row).recipients} == {
-            batch.agent_id
-        }:
+    schedules = select(Schedule.__table__).where(Schedule.schedule_id.in_(ids))
+    for row in batch.session.execute(schedules).all():
+        is_own = row.created_by == batch.public_id
+        if is_own or {*load_template(row).recipients} == {batch.agent_id}:
             batch.session.execute(delete(Schedule).where(Schedule.schedule_id == row.schedule_id))
     return _last_key(ids)
 

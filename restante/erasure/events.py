@@ -203,21 +203,14 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
     if event.table == "agent_inbox":
         values |= {"question": None, "answer": None}
     session.execute(statement.values(values))
-    session.execute(delete(KeptPayload).where(KeptPayload.event_id == event_id))
-    session.execute(delete(EventRun).where(EventRun.event_id == event_id))
-    session.execute(delete(CallbackResponse).where(CallbackResponse.event_id == event_id))
-    session.execute(delete(EventCorrelation).where(EventCorrelation.event_id == event_id))
+    for model in (KeptPayload, EventRun, CallbackResponse, EventCorrelation):
+        session.execute(delete(model).filter_by(event_id=event_id))
     session.execute(
         update(EventHistory)
-        .where(
-            EventHistory.event_id == event_id,
-            or_(EventHistory.reason.is_(None), EventHistory.reason != ERASED),
-        )
+        .where(EventHistory.event_id == event_id, EventHistory.reason.is_distinct_from(ERASED))
         .values(reason=_QUESTION_ID, consumer=None)
     )
-    session.execute(
-        update(EventHistory).where(EventHistory.event_id == event_id).values(reference=None)
-    )
+    session.execute(update(EventHistory).filter_by(event_id=event_id).values(reference=None))
 
 
 def _erase_envelope(stored: bytes) -> bytes:
@@ -241,9 +234,7 @@ def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> No
         or_(in_job.exists(), BulkJob.done + BulkJob.skipped > 0),
     )
     for job_id in session.scalars(jobs).all():
-        session.execute(
-            update(BulkJob).where(BulkJob.job_id == job_id).values(amended_payload=None)
-        )
+        session.execute(update(BulkJob).filter_by(job_id=job_id).values(amended_payload=None))
     public_id = encode_id(Prefix.EVENT, event_id)
     drafts = select(FormDraft.draft_id).where(
         or_(

@@ -24,7 +24,7 @@ from collections.abc import Collection, Iterable
 from datetime import datetime
 from typing import Any, Protocol
 
-from sqlalchemy import ColumnElement, FromClause, Select, select
+from sqlalchemy import ColumnElement, FromClause, Select, UnaryExpression, custom_op, select
 from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
@@ -129,8 +129,9 @@ def select_in_states(*states: State) -> Select[int]:
     """Select the sequence numbers of the queue entries in these states, joined with their `inbox`.
 
     The join goes through the tenant's projects, so that the first three columns of the queue's key
-    match by equality.
+    match by equality. The unary plus, which MySQL ignores, makes SQLite read the projects first.
     """
+    project_id = UnaryExpression[bytes](Project.project_id.expression, operator=custom_op("+"))
     return (
         select(QueueEntry.sequence_number)
         .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
@@ -139,7 +140,7 @@ def select_in_states(*states: State) -> Select[int]:
         .join(
             QueueEntry,
             (QueueEntry.recipient_id == Inbox.recipient_id)
-            & (QueueEntry.project_id == Project.project_id)
+            & (QueueEntry.project_id == project_id)
             & QueueEntry.state.in_([state.value for state in states]),
         )
     )

@@ -25,7 +25,8 @@ from restante.storage.group_commit import RunSeparately
 from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200
-MAX_ROUNDS = 10
+MAX_ROUNDS, SQLITE_ROUNDS = 10, 3
+"""The most batches in one transaction. On SQLite, all other transactions wait for it."""
 MAX_IN_GROUP = 5
 """The most timers that one inbox may run while other requests wait for the same transaction."""
 TIMER_COLUMNS = (LeaseEntry.due_at, TimerEntry.due_at, ScheduledEvent.due_at)
@@ -46,7 +47,7 @@ def run_due(
     `on_locked` then receives the inbox's id.
     """
     moved = 0
-    for _ in range(MAX_ROUNDS):
+    for _ in range(SQLITE_ROUNDS if session.connection().dialect.name == "sqlite" else MAX_ROUNDS):
         appended, has_more = _append_scheduled(
             session, recipient_id, nowait=nowait, on_locked=on_locked
         )

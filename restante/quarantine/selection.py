@@ -28,11 +28,12 @@ from restante.storage.clock import CLOCK_TOLERANCE
 from restante.storage.numbering import Numbering, count_positions
 from restante.storage.text import contains_text
 
-MAX_JOB_EVENTS = 50_000
-"""The maximum number of events in one job. A larger selection is marked as `capped`."""
+MAX_JOB_EVENTS = 10_000
+"""The maximum number of events in one job. A larger selection is marked as `capped`.
 
-CHUNK_SIZE = 10_000
-"""The ids or keys in one query, which may scan the quarantine. SQLite allows 32,766 parameters."""
+One transaction selects them, and one query lists their ids. SQLite allows 32,766 parameters.
+"""
+
 _ABSENT = "is not in quarantine. It may already have been redriven or discarded."
 _SUPERSEDED = (
     "was replaced by the event in `superseded_by` and cannot be redriven. Discard the replaced "
@@ -201,10 +202,8 @@ def select_by_ids(
             is true.
     """
     unique_ids = sorted({event_id for event_id in ids if event_id is not None})
-    rows: list[SelectedEventRow] = []
-    for start in range(0, len(unique_ids), CHUNK_SIZE):
-        in_chunk = EventFailure.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
-        rows += _load_rows(session, _select_quarantined(tenant_id).where(in_chunk))
+    is_named = EventFailure.event_id.in_(unique_ids)
+    rows = _load_rows(session, _select_quarantined(tenant_id).where(is_named))
     problems: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
     for row in rows:
         problems[row.event_id] = _SUPERSEDED if to_run and row.superseded_by is not None else None
@@ -215,7 +214,6 @@ def select_by_ids(
     ]
     if errors:
         raise ValidationFailed(errors=errors[:100])
-    rows.sort(key=lambda row: (row.recipient_id, row.sequence_number))
     return _build_selection(session, rows, to_run=to_run)
 
 
@@ -283,9 +281,8 @@ def _load_late_events(session: Session, events: Sequence[SelectedEventRow]) -> s
     followed = [row for row in events if row.last_position not in (None, row.ordering_sequence)]
     hashes = sorted({not_null(row.key_hash) for row in followed})
     unsettled: dict[bytes | None, list[int]] = defaultdict(list)
-    for start in range(0, len(hashes), CHUNK_SIZE):
-        chunk = hashes[start : start + CHUNK_SIZE]
-        query = select(select_open_positions(events[0].recipient_id, events[0].project_id, chunk))
+    if hashes:
+        query = select(select_open_positions(events[0].recipient_id, events[0].project_id, hashes))
         for key_hash, position in sorted(map(tuple, session.execute(query))):
             unsettled[key_hash].append(position)
     late: set[bytes] = set()

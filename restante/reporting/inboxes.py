@@ -167,11 +167,7 @@ def _build_overview(session: Session, agent: Client, row: Any, now: datetime) ->
 def _select_streams(agent_id: Any, alive_since: Any) -> Select[Any, Any, Any]:
     """Select an agent's streams on the server processes that were seen after `alive_since`."""
     return (
-        select(
-            OpenStream.opened_at,
-            OpenStream.node_id,
-            Node.seen_at,
-        )
+        select(OpenStream.opened_at, OpenStream.node_id, Node.seen_at)
         .join(Node, Node.node_id == OpenStream.node_id)
         .where(OpenStream.recipient_id == agent_id, Node.seen_at > alive_since)
     )
@@ -204,10 +200,7 @@ _OVERVIEW = RepeatedSelect(
         .label("oldest_at"),
         has_active_callback(_RECIPIENT).label("has_callback"),
         select(Callback.status)
-        .where(
-            Callback.agent_id == _RECIPIENT,
-            Callback.status.not_in(("rejected", "removed")),
-        )
+        .where(Callback.agent_id == _RECIPIENT, Callback.status.not_in(("rejected", "removed")))
         .order_by(Callback.status != "active", Callback.status.desc())
         .limit(1)
         .label("callback_status"),
@@ -269,9 +262,10 @@ def _is_away(now: datetime) -> ColumnElement[bool]:
     return and_(expected, unseen, not_(connected), not_(reports_outage))
 
 
-def _select_inbox_depths(tenant_id: bytes) -> Subquery:
+def _select_inbox_depths(session: Session, tenant_id: bytes) -> Subquery:
     """Select the totals of each non-empty inbox. A count of 0 is NULL, as for an empty inbox."""
-    depth = select_depths(Inbox.tenant_id == tenant_id).subquery().c
+    dialect = session.connection().dialect.name
+    depth = select_depths(Inbox.tenant_id == tenant_id, dialect).subquery().c
     unsettled = case((depth.pending > depth.scheduled, depth.pending), else_=depth.scheduled)
     totals = select(
         depth.recipient_id,
@@ -321,7 +315,7 @@ def list_inboxes(
     listed = (category or "", name_part, project, sort_by, str(reverse))
     list_key = ("inbox list", tenant_id.hex(), *listed)
     offset = pagination.decode(session, list_key, token) or 0
-    depths, agent = _select_inbox_depths(tenant_id), Client
+    depths, agent = _select_inbox_depths(session, tenant_id), Client
     query = (
         select(Client)
         .outerjoin(Client.presence)

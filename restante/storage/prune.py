@@ -15,11 +15,12 @@ from restante.models.types import AnySelect
 from restante.storage.clock import database_now
 from restante.storage.tenant_status import not_suspended
 
-BATCH_SIZE = 1_000
+BATCH_SIZE = 100
+"""A row can hold a payload, which SQLite overwrites while all other transactions wait."""
 
 
 def prune(session: Session, column: QueryableAttribute[Any], max_age: timedelta) -> int:
-    """Delete about 1,000 rows whose indexed timestamp `column` is older than `max_age`.
+    """Delete about `BATCH_SIZE` rows whose indexed timestamp `column` is older than `max_age`.
 
     The rows of suspended tenants stay if the table's policy says so.
 

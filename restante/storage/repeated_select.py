@@ -1,6 +1,7 @@
 """Run a bounded query for every item of a list, in one statement.
 
-Unlike with IN, each item keeps its own LIMIT and index range. MariaDB and SQLite have no LATERAL.
+Unlike with IN, each item keeps its own LIMIT and index range. MariaDB has no LATERAL.
+SQLite has no round trips to save, so it runs the query once for each item.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from sqlalchemy.sql.visitors import cloned_traverse
 from restante.models.types import AnySelect
 
 MAX_UNION_PARTS = 128
-"""The number of SELECTs at which a UNION is split. SQLite allows 500."""
+"""The number of SELECTs at which a UNION is split."""
 
 Values = Mapping[str, Any]
 
@@ -30,6 +31,8 @@ class RepeatedSelect:
 
     def rows_for_each(self, session: Session, value_sets: Sequence[Values]) -> list[list[Any]]:
         """Return a list of rows for each set of values. The rows of a list are in no particular order."""
+        if session.connection().dialect.name == "sqlite":
+            return [list(session.execute(self._query, values)) for values in value_sets]
         found: list[list[Any]] = [[] for _ in value_sets]
         for start in range(0, len(value_sets), MAX_UNION_PARTS):
             parts = value_sets[start : start + MAX_UNION_PARTS]
@@ -38,16 +41,13 @@ class RepeatedSelect:
             spare = {name: 0 if isinstance(v, int) else None for name, v in parts[0].items()}
             padded = enumerate([*parts, *[spare] * (size - len(parts))])
             values = {f"{name}__{i}": v for i, part in padded for name, v in part.items()}
-            union = self._get_union(size, session.connection().dialect.name)
-            for row in session.execute(union, values):
+            for row in session.execute(self._get_union(size), values):
                 if row.part < len(parts):
                     found[start + row.part].append(row)
         return found
 
-    def _build_union(self, size: int, dialect: str) -> Executable:
-        parts = map(self._build_part, range(size))
-        # SQLite allows a LIMIT in a part only inside a subquery.
-        return union_all(*(p.subquery().select() if dialect == "sqlite" else p for p in parts))
+    def _build_union(self, size: int) -> Executable:
+        return union_all(*map(self._build_part, range(size)))
 
     def _build_part(self, number: int) -> AnySelect:
         def rename(parameter: BindParameter[Any]) -> None:

@@ -66,7 +66,7 @@ def run_inbox_timers(job: Job) -> JobResult:
         chosen = random.choice(locked)  # noqa: S311 - not a secret
         job.run_blocking(lambda: job.database.run(partial(run_due, recipient_id=chosen)))
     more = moved > 0 if len(due) == BATCH_SIZE else bool(after)
-    more |= round_robin.is_cut_short and moved > 0
+    more |= moved >= BATCH_SIZE or (round_robin.is_cut_short and moved > 0)
     return {"inboxes": len(due), "moved": moved, "failed": failed, "more": int(more)}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 from typing import Any
 from unittest.mock import DEFAULT, Mock
 
@@ -9,12 +10,17 @@ import pytest
 from orjson import Fragment, dumps
 
 from blueprints.agents import settle
+from blueprints.console.inboxes import agent_list_actions
 from restante.auth.authenticator import CallerChanged
 from restante.errors import Overloaded
+from restante.reporting import inboxes
+from restante.reporting.stats.depths import measure_tenant
 from restante.storage.group_commit import MAX_GROUP_SIZE
+from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.steps import count_steps
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 MAX_HOLD_STEPS = 60_000
 
@@ -111,3 +117,49 @@ def test_interrupted_batch_has_an_unknown_outcome_and_can_be_repeated(
     assert agent.post("A/inbox/settle", body).json["type"].endswith("outcome-unknown")
     results = agent.post("A/inbox/settle", body).json["results"]
     assert [result["status"] for result in results] == ["completed"] * 5
+
+
+def test_turn_is_limited_by_the_total_of_its_parts(agent: Caller) -> None:
+    first, second = claim_new_events(agent, 2)
+    event = build_event(agent, {})
+    memory = [{"project": "main", "key": "k", "value": 1}]
+    parts = {"ack": first, "release": second | {"ask": event}, "memory": memory}
+    for count, status in ((989, 422), (988, 200)):
+        body = parts | {"publish": [event] * count}
+        response = agent.post("A/inbox/turn", body, headers={"Idempotency-Key": "once"})
+        assert response.status_code == status
+
+
+def test_timers_of_one_inbox_are_split_without_a_delay(world: World, agent: Caller) -> None:
+    claim_new_events(agent, 1_000)
+    world.pass_time(200)
+    job = make_job("timers", world.state.database)
+    passes = [job.run_once() for _ in range(3)]
+    assert [(each["moved"], each["more"]) for each in passes] == [(600, 1), (400, 1), (0, 0)]
+
+
+def test_depths_are_counted_without_sorting_the_events(world: World, agent: Caller) -> None:
+    agent.post("events", {"events": [build_event(agent, {})] * 1_000})
+    count_hundred_instructions = Mock(return_value=0)
+
+    def measure(session: Any) -> int:
+        driver = session.connection().connection
+        driver.set_progress_handler(count_hundred_instructions, 100)
+        (inbox,) = measure_tenant(session, world.tenants["acme"])
+        driver.set_progress_handler(None, 0)
+        return inbox.total.pending
+
+    assert world.state.database.run(measure) == 1_000
+    assert count_hundred_instructions.call_count < 250
+
+
+def test_export_of_agents_is_split(
+    world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(agent_list_actions, "AGENTS_PER_TRANSACTION", 2)
+    monkeypatch.setattr(inboxes, "load_overviews", load := Mock(wraps=inboxes.load_overviews))
+    ids = [world.agent("acme", name, verbs("main")).id for name in "ab"]
+    browser = signed_in(world)
+    _, *lines = browser.post("/inboxes/export", {"csrf": browser.token()}).text.splitlines()
+    assert [row[0] for row in csv.reader(lines)] == [*ids, agent.id]
+    assert [len(call.args[1]) for call in load.call_args_list] == [2, 1]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from flask import Blueprint, flash, redirect, request
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -17,12 +19,15 @@ from restante.accounts.agents import pause_agents
 from restante.audit.entries import Action
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
+from restante.reporting import inboxes
 from restante.storage.clock import format_timestamp
+from restante.storage.pagination import Page
+from restante_server.extensions import run_transaction
 
 blueprint = Blueprint("agent_list_actions", __name__)
 
 MAX_EXPORTED_AGENTS = 10_000
+AGENTS_PER_TRANSACTION = 200
 _COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 EXPORT_COLUMNS = (
     *("agent_id", "name", "status", "paused", "projects"),
@@ -53,32 +58,44 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
         detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
         raise InvalidInput(detail, title="No agents selected", back_url=query.url(page))
     count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
-    inboxes = plural(count, "inbox", "inboxes")
+    changed = plural(count, "inbox", "inboxes")
     if count:
         note = "A paused inbox still receives events, but its agent cannot claim them."
-        flash(f"Paused {inboxes}. {note}" if paused else f"Resumed {inboxes}.")
+        flash(f"Paused {changed}. {note}" if paused else f"Resumed {changed}.")
     return redirect(query.url(page), 303)
 
 
 @blueprint.post("/inboxes/export")
-@permission_required(Permission.EVENTS_READ)
-def export(session: Session) -> Response:
+@permission_required(Permission.EVENTS_READ, own_transactions=True)
+def export() -> Response:
     """Return the agents that match the filter as CSV. This is a POST because it is audited."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
     if query.errors:
         raise InvalidInput(join_errors(query.errors), back_url=query.url())
-    inboxes, more = query.load_page(session, limit=MAX_EXPORTED_AGENTS, token=None)
-    if more:
+    by_name = replace(
+        query, sort=inboxes.InboxSort.NAME, reverse=False
+    )  # Counts change between pages.
+    rows, token = list[str](), None
+
+    def load_rows(session: Session) -> Page[str]:
+        page = by_name.load_page(session, limit=AGENTS_PER_TRANSACTION, token=token)
+        projects = inboxes.load_granted_projects(session, page.items)
+        return page.map(lambda inbox: _format_row(inbox, projects[inbox.agent.id]))
+
+    while len(rows) <= MAX_EXPORTED_AGENTS:
+        loaded, token = run_transaction(load_rows)
+        rows += loaded
+        if token is None:
+            break
+    if len(rows) > MAX_EXPORTED_AGENTS:
         detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
         raise InvalidInput(detail, title="Too many agents", back_url=query.url())
-    projects = load_granted_projects(session, inboxes)
-    rows = [_format_row(inbox, projects[inbox.agent.id]) for inbox in inboxes]
     reason = f"Agents exported: {len(rows)}"
-    admin.record(session, Action.AGENT_EXPORT, reason=reason)
+    run_transaction(lambda session: admin.record(session, Action.AGENT_EXPORT, reason=reason))
     return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
 
 
-def _format_row(inbox: InboxOverview, projects: list[str]) -> str:
+def _format_row(inbox: inboxes.InboxOverview, projects: list[str]) -> str:
     agent, counts = inbox.agent, (inbox.counts[status] for status in _COUNTED)
     return format_csv_row(
         (
@@ -87,7 +104,10 @@ def _format_row(inbox: InboxOverview, projects: list[str]) -> str:
             agent.status,
             "true" if agent.paused else "false",
             " ".join(projects),
-            *(f"{INBOX_COUNT_CAP}+" if count > INBOX_COUNT_CAP else str(count) for count in counts),
+            *(
+                f"{inboxes.INBOX_COUNT_CAP}+" if n > inboxes.INBOX_COUNT_CAP else str(n)
+                for n in counts
+            ),
             format_timestamp(inbox.oldest_pending_at),
             format_timestamp(agent.last_seen_at),
         )

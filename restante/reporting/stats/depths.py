@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, NamedTuple
 
 from sqlalchemy import (
@@ -99,10 +99,8 @@ def measure_depths(
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
-    projects = _group_by_inbox(session.execute(_OF_INBOXES, {"recipients": ids}))
-    result = [
-        InboxDepth(row.recipient_id, row.tenant_id, projects[row.recipient_id]) for row in inboxes
-    ]
+    projects = _load_depths(session, _IS_LISTED, recipients=ids)
+    result = [InboxDepth(id_, tenant_id, projects[id_]) for id_, tenant_id in inboxes]
     return result, ids[-1] if len(ids) == INBOXES_PER_BATCH else None
 
 
@@ -113,18 +111,19 @@ def list_sampled_tenants(session: Session) -> set[bytes]:
 
 def measure_tenant(session: Session, tenant_id: bytes) -> list[InboxDepth]:
     """Measure those inboxes of a tenant that have unfinished events."""
-    found = _group_by_inbox(session.execute(_OF_TENANT, {"tenant": tenant_id}))
+    found = _load_depths(session, _IN_TENANT, tenant=tenant_id)
     return [InboxDepth(id_, tenant_id, projects) for id_, projects in found.items()]
 
 
-def select_depths(inboxes: ColumnElement[bool]) -> AnySelect:
+def select_depths(inboxes: ColumnElement[bool], dialect: str) -> AnySelect:
     """Select the fields of `Depth` for each `recipient_id` and `project_id` with unfinished events.
 
     `inboxes` is a condition on the table `inbox`. The query reads one index entry for each
-    unfinished event, and no finished events.
+    unfinished event. On SQLite, it also passes those of cancelled and expired events.
     """
     others = (part.where(inboxes) for part in _PARTS)
-    parts = union_all(_select_queued(inboxes), *others).subquery("parts")
+    queued = _select_queued_in_order(inboxes) if dialect == "sqlite" else _select_queued(inboxes)
+    parts = union_all(queued, *others).subquery("parts")
     key = parts.c["recipient_id", "project_id"]
     counts = (cast(func.sum(parts.c[name]), Integer).label(name) for name in _STATUSES)
     return (
@@ -134,11 +133,26 @@ def select_depths(inboxes: ColumnElement[bool]) -> AnySelect:
     )
 
 
-def _group_by_inbox(rows: Iterable[Any]) -> defaultdict[bytes, dict[bytes, Depth]]:
+def _load_depths(session: Session, inboxes: Any, **values: Any) -> dict[bytes, dict[bytes, Depth]]:
     projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
-    for row in rows:
+    for row in session.execute(_get_query(inboxes, session.connection().dialect.name), values):
         projects[row.recipient_id][row.project_id] = Depth.from_row(row)
     return projects
+
+
+def _select_queued_in_order(condition: ColumnElement[bool]) -> AnySelect:
+    """Count pending and quarantined events without a join, after which SQLite would sort them all."""
+    entries, state = QueueEntry.__table__, QueueEntry.state
+    is_pending = state.in_([each.value for each in PENDING_STATES])
+    is_quarantined = state == State.QUARANTINED.value
+    counts = _select_counts(
+        entries,
+        entries,
+        pending=case((is_pending, func.count()), else_=0),
+        quarantined=case((is_quarantined, func.count()), else_=0),
+        sequence_number=case((is_pending, func.min(QueueEntry.sequence_number))),
+    ).where(QueueEntry.recipient_id.in_(select(Inbox.recipient_id).where(condition)))
+    return counts.group_by(state).having(is_pending | is_quarantined)
 
 
 def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
@@ -163,7 +177,7 @@ def _select_queued(condition: ColumnElement[bool]) -> AnySelect:
         .join(Project, Project.tenant_id == inboxes.c.tenant_id)
         .where(Project.project_id.between(inboxes.c.first_id, inboxes.c.last_id))
         .join(_STATES, true())
-        .outerjoin(  # An outer join makes SQLite read the entries last.
+        .outerjoin(
             QueueEntry,
             (entry.recipient_id == inboxes.c.recipient_id)
             & (entry.project_id == Project.project_id)
@@ -218,5 +232,6 @@ _PARTS = (
     .join(ScheduledEvent, ScheduledEvent.recipient_id == Inbox.recipient_id)
     .where(ScheduledEvent.due_at.is_not(None)),
 )
-_OF_INBOXES = select_depths(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
-_OF_TENANT = select_depths(Inbox.tenant_id == bindparam("tenant"))
+_IS_LISTED = Inbox.recipient_id.in_(bindparam("recipients", expanding=True))
+_IN_TENANT = Inbox.tenant_id == bindparam("tenant")
+_get_query = cache(select_depths)

@@ -19,4 +19,5 @@ def test_each_set_of_values_has_its_own_limit(database: TestDatabase) -> None:
         found = database.run(lambda s: query.rows_for_each(s, values))
         assert database.run(lambda s: query.rows_for_each(s, [])) == []
     assert [{row.n for row in rows} for rows in found] == [{1, 2}, set(), {0}] * MAX_UNION_PARTS
-    assert sum("UNION" in sql for sql in statements) == 3
+    expected = len(values) if database.dialect == "sqlite" else 3
+    assert sum("UNION" in sql for sql in statements) == expected
