@@ -64,6 +64,7 @@ __all__ = ["install"]
 
 blueprint = Blueprint("console", __name__)
 blueprint.context_processor(layout.build_template_context)
+blueprint.before_request(responses.redirect_reopened_form)
 blueprint.after_request(responses.add_security_headers)
 blueprint.after_request(responses.redirect_whole_page)
 blueprint.register_error_handler(Exception, errors.render_error)

@@ -173,7 +173,7 @@ def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager
             "/device/approve", csrf=csrf, user_code=begun["user_code"], same="yes"
         )
         assert response.status == 403
-    assert manager.get(f"/device/approve?user_code={begun['user_code']}").status in (404, 405)
+    assert manager.get(f"/device/approve?user_code={begun['user_code']}").status == 303
     assert row_of(bob, begun["device_code"]).status == "pending"
     assert poll(bob, begun["device_code"]).error == "400 authorization_pending"
     shown = manager.post("/device", user_code=begun["user_code"])

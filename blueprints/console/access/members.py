@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.forms import (
+    FormError,
+    field_errors,
+    previous_result,
+    save_result,
+    submit_once,
+)
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -27,10 +33,7 @@ RECOVERY_UNAVAILABLE = (
     "Recovery links are turned off, because this server uses an identity provider. Recover the "
     "account at the provider."
 )
-ALREADY_CREATED = (
-    "You created a recovery link a moment ago, and a link is shown only once. If you did not copy "
-    "it, create another link."
-)
+ALREADY_CREATED = "The link was already created. If you did not copy it, create another link."
 ROLE_DESCRIPTIONS = {
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
@@ -64,11 +67,14 @@ def new(session: Session) -> Response:
 @permission_required(Permission.MEMBERS_WRITE, sudo_label="Invite member")
 def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
+    if member_id := previous_result(session):
+        return _report_existing_link(member_id)
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
         member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
         return _render_form(FormError(errors=field_errors(error)))
+    save_result(session, member.public_id)
     return _render_link(session, member, secret)
 
 
@@ -95,12 +101,12 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
         return _render_member(session, member_id, FormError(RECOVERY_UNAVAILABLE, status=409))
     manage.read_member(session, current_user.admin, member_id)
     if previous_result(session) is not None:
-        return _render_member(session, member_id, FormError(ALREADY_CREATED, status=409))
+        return _report_existing_link(member_id)
     try:
         member, secret = manage.create_recovery_link(session, current_user.admin, member_id)
     except MemberDisabled as error:
         return _render_member(session, member_id, FormError(error.detail, status=409))
-    save_result(session, member.id)
+    save_result(session, member_id)
     return _render_link(session, member, secret, is_recovery=True)
 
 
@@ -165,6 +171,7 @@ def end_sessions(session: Session, member_id: str) -> Response:
 
 @blueprint.post("/members/<member_id>/sessions/<session_id>/end")
 @permission_required(Permission.MEMBERS_DISABLE)
+@submit_once
 def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     manage.end_member_session(session, current_user.admin, member_id, session_id)
@@ -175,6 +182,11 @@ def _describe_permissions(role: Role) -> list[str]:
     """Return what a role may do, without the parts that apply only to services."""
     descriptions = (rule.description for rule in RULES.values() if role in rule.roles)
     return [description.partition(" (a service ")[0] for description in descriptions]
+
+
+def _report_existing_link(member_id: str) -> Response:
+    flash(ALREADY_CREATED, "info")
+    return _redirect_to_member(member_id)
 
 
 def _redirect_to_member(member_id: str) -> Response:

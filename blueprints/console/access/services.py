@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
@@ -11,10 +10,9 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
-from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.new_secrets import (
-    create_secret_once,
     redirect_with_secret,
     take_secret,
 )
@@ -100,6 +98,7 @@ def new(session: Session) -> Response:
 
 @blueprint.post("/services/new")
 @permission_required(Permission.GRANTS_WRITE, sudo_label="Create service")
+@submit_once
 def create(session: Session) -> Response:
     """Create a service, and show its secret once."""
     name, scopes = request.form.get("name", "").strip(), _parse_scopes(request.form)
@@ -125,14 +124,15 @@ def show(session: Session, service_id: str) -> ResponseReturnValue:
     Permission.CREDENTIALS_WRITE,
     sudo_label="Create client secret",
 )
+@submit_once
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
     url = url_for(".show", service_id=service_id, new="secret")
-    add = partial(credentials.add_secret, session, current_user.admin, SERVICE, service_id)
     try:
-        return create_secret_once(session, url, lambda: add()[1])
+        _, secret = credentials.add_secret(session, current_user.admin, SERVICE, service_id)
     except TooManyKeys as error:
         return _render_service(session, service_id, FormError(error.detail, status=409))
+    return redirect_with_secret(session, url, secret)
 
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")

@@ -18,7 +18,10 @@ from blueprints.console.common import forms
 from blueprints.console.common.filters import duration
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.new_secrets import create_secret_once, take_secret
+from blueprints.console.common.new_secrets import (
+    redirect_with_secret,
+    take_secret,
+)
 from blueprints.console.common.responses import render_form, render_form_error
 from blueprints.console.common.user import current_user
 from restante import errors
@@ -197,7 +200,7 @@ def send_test_delivery(callback_id: str) -> Response:
         test = prepare_test(
             session, admin, callback_id, state.webhook_keys, state.challenger.secrets
         )
-        forms.save_result(session, test.attempt_id)
+        forms.save_result(session, test.message_id)
         return test
 
     try:
@@ -211,9 +214,8 @@ def send_test_delivery(callback_id: str) -> Response:
     return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id), 303)
 
 
-def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes) -> Response:
+def _redirect_to_earlier_test(session: Session, callback_id: str, attempt_id: str) -> Response:
     """Handle a form that was submitted twice. The first request may still be waiting."""
-    attempt_id = encode_id(Prefix.ATTEMPT, sent_id)
     try:
         read_attempt(session, current_user.admin, attempt_id)
     except errors.NotFound:
@@ -258,12 +260,13 @@ def suspend(session: Session, callback_id: str) -> Response:
     Permission.CALLBACKS_WRITE,
     sudo_label="Rotate callback secret",
 )
+@forms.submit_once
 def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one once."""
     url = url_for(".show", callback_id=callback_id, new="secret")
     admin, secrets = current_user.admin, app_state().challenger.secrets
-    return create_secret_once(
-        session, url, lambda: rotate_secret(session, admin, callback_id, secrets)[0]
+    return redirect_with_secret(
+        session, url, rotate_secret(session, admin, callback_id, secrets)[0]
     )
 
 

@@ -52,11 +52,6 @@ _BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
     WrongHost: _ErrorPage(
         421, "Wrong host name", "The console is available only at the following URL."
     ),
-    errors.IdempotencyInFlight: _ErrorPage(
-        409,
-        "Form already submitted",
-        "Your first submission is still being processed. Go back and reload to see the result.",
-    ),
     errors.IdempotencyKeyReused: _ErrorPage(
         422,
         "Form already submitted",
@@ -70,9 +65,6 @@ _BY_EXCEPTION: dict[type[Exception], _ErrorPage] = {
         503, "Server is busy", "Nothing was changed. Try again in a moment."
     ),
 }
-_METHOD_NOT_ALLOWED = _ErrorPage(
-    405, "Method not allowed", "This URL does not support the request method. Nothing was changed."
-)
 _SERVER_ERROR = _ErrorPage(
     500,
     "Server error",
@@ -81,7 +73,7 @@ _SERVER_ERROR = _ErrorPage(
 _BY_STATUS = {
     400: _ErrorPage(400, "Bad request", "The server could not read the form. Nothing was changed."),
     404: _NOT_FOUND,
-    405: _METHOD_NOT_ALLOWED,
+    405: _ErrorPage(405, "Method not allowed", "This URL does not support the request method."),
     413: _ErrorPage(413, "Form too large", "The form exceeds the size limit. Nothing was changed."),
 }
 
@@ -95,7 +87,9 @@ def register_routing_errors(app: Flask) -> None:
         signed_in = read_cookie(request, SESSION_COOKIE) is not None and html == json
         if request.path.startswith(API_PREFIXES) or not (html > json or signed_in):
             return problems.handle_http_exception(error)
-        return responses.add_security_headers(render_error(error))
+        return responses.add_security_headers(
+            responses.redirect_reopened_form() or render_error(error)
+        )
 
     app.register_error_handler(404, handle)
     app.register_error_handler(405, handle)
@@ -130,7 +124,6 @@ def render_error(error: Exception) -> Response:
             back_url=back,
             sign_in_url=sign_in,
             list_page=sections[0] if sections else None,
-            page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
         ),
         page.status,
     )

@@ -8,24 +8,27 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TypeVar
+from functools import wraps
+from typing import ParamSpec, TypeVar
 
-from flask import request
+from flask import redirect, request
 from sqlalchemy.orm import Session
+from werkzeug import Response
 
 from blueprints.console.common.filters import full_stop
 from blueprints.console.common.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
-from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
+from restante.inbox.publishing.idempotency import lock_value, store_result
+from restante_server.extensions import db
 
 FORM_KEY_FIELD = "form_key"
-_MAX_FORM_KEY_LENGTH = 64
 MAX_REASON_LENGTH = 2_000
 NO_REASON = "No reason given"
 INVALID_CHOICE = "This value is not one of the available options"
 INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
 
 
+P = ParamSpec("P")
 _State = TypeVar("_State", bound=str)
 
 
@@ -77,49 +80,42 @@ def new_form_key() -> str:
     return secrets.token_urlsafe(16)
 
 
-def create_once(session: Session, create: Callable[[], bytes]) -> bytes:
-    """Call `create` unless this form was submitted before, and return the created id.
+def submit_once(action: Callable[P, Response]) -> Callable[P, Response]:
+    """Decorate an action, so that a repeated form only leads to where the first one redirected.
 
-    A form without a key is not deduplicated.
-
-    Raises:
-        IdempotencyInFlight: The first submission is still running.
-        IdempotencyKeyReused: The first submission had different fields.
-
+    The form needs a `form_key` field. A form that was shown again with an error can be resubmitted.
     """
-    created_id = previous_result(session)
-    if created_id is None:
-        created_id = create()
-        save_result(session, created_id)
-    return created_id
+
+    @wraps(action)
+    def run_once(*args: P.args, **kwargs: P.kwargs) -> Response:
+        if url := previous_result(db.session()):
+            return redirect(url, 303)
+        response = action(*args, **kwargs)
+        save_result(db.session(), response.location)
+        return response
+
+    return run_once
 
 
-def save_result(session: Session, created_id: bytes) -> None:
-    """Record the id that this form created, for `previous_result`."""
-    if key := _form_key():
-        store_result(session, current_user.member, key, [created_id.hex(), _hash_form()])
+def save_result(session: Session, result: str | None) -> None:
+    """Record the result of this form for `previous_result`, unless it has none."""
+    if result and (key := _form_key()):
+        store_result(session, current_user.member, key, [result, _hash_form()])
 
 
-def previous_result(session: Session) -> bytes | None:
-    """Return the id that an earlier submission of this form created, or None.
+def previous_result(session: Session) -> str | None:
+    """Return the result of an earlier submission of this form, after waiting for one that is running.
 
     Raises:
         IdempotencyKeyReused: The earlier submission had different fields.
 
     """
-    key = _form_key()
-    if not key:
+    if not (key := _form_key()) or not (stored := lock_value(session, current_user.member, key)):
         return None
-    # Hash only the path, so that a rejected form can be corrected and sent with the same key.
-    stored = replay_or_reserve(
-        session, current_user.member, key, request_hash("POST", request.path, b"")
-    )
-    if stored is None:
-        return None
-    created_id, form_hash = stored
+    result, form_hash = stored
     if form_hash != _hash_form():
         raise IdempotencyKeyReused
-    return bytes.fromhex(created_id)
+    return str(result)
 
 
 def _hash_form() -> str:
@@ -135,7 +131,8 @@ def _hash_form() -> str:
 
 
 def _form_key() -> str:
-    return request.form.get(FORM_KEY_FIELD, "")[:_MAX_FORM_KEY_LENGTH]
+    key = request.form.get(FORM_KEY_FIELD, "")
+    return key and f"{request.path} {key}"  # The forms of a page share one key.
 
 
 def read_typed_reason() -> str:

@@ -6,7 +6,6 @@ The secret travels through the redirect in a sealed cookie, which the page delet
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from datetime import timedelta
 from urllib.parse import urlsplit
 
@@ -15,7 +14,6 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common.cookies import SECRET_COOKIE, delete_cookie, read_cookie, set_cookie
-from blueprints.console.common.forms import previous_result, save_result
 from blueprints.console.common.guard import is_background_request
 from blueprints.console.common.sealed import seal, unseal
 
@@ -23,27 +21,12 @@ _LIFETIME = timedelta(minutes=1)
 _MAX_COOKIE_LENGTH = 1_000
 
 
-def redirect_with_secret(session: Session, url: str, secret: str | None) -> Response:
-    """Redirect to a page that calls `take_secret`.
-
-    Args:
-        url: The page's URL, in which `new` names what was created, such as `secret`.
-        secret: None if the form was submitted before.
-    """
+def redirect_with_secret(session: Session, url: str, secret: str) -> Response:
+    """Redirect to a page that calls `take_secret`. In its URL, `new` names what was created."""
     response = redirect(url, 303)
-    if secret is not None:
-        token = seal(session, secret, purpose=f"secret {urlsplit(url).path}", lifetime=_LIFETIME)
-        set_cookie(response, SECRET_COOKIE, token, max_age=_LIFETIME)
+    token = seal(session, secret, purpose=f"secret {urlsplit(url).path}", lifetime=_LIFETIME)
+    set_cookie(response, SECRET_COOKIE, token, max_age=_LIFETIME)
     return response
-
-
-def create_secret_once(session: Session, url: str, create: Callable[[], str | None]) -> Response:
-    """Call `create` unless this form was submitted before, and redirect with the secret it returns."""
-    secret = None
-    if previous_result(session) is None:
-        secret = create()
-        save_result(session, b"")
-    return redirect_with_secret(session, url, secret)
 
 
 def take_secret(session: Session) -> str | None:

@@ -140,11 +140,24 @@ def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) 
     path, _, query = url.partition("?")
     if not _PATH.fullmatch(path) or not _QUERY.fullmatch(query):
         return None
-    get_rule, post_rule = match_rule(path, "GET"), match_rule(path, "POST")
-    if get_rule is None or (post_rule is not None and post_rule.rule != get_rule.rule):
-        return None  # A GET of a form's action can match another route's variable.
+    if (get_rule := match_rule(path, "GET")) is None or _is_form_action(path):
+        return None
     access = find_access(current_app.view_functions[get_rule.endpoint])
     return url if access is not None and access.session else None
+
+
+def redirect_reopened_form() -> Response | None:
+    """Redirect a GET of a form's action, which stays in the address bar, to the nearest page."""
+    is_reopened = request.method in ("GET", "HEAD") and _is_form_action(request.path)
+    return redirect(nearest_page(), 303) if is_reopened else None
+
+
+def _is_form_action(path: str) -> bool:
+    """Return whether a console path only takes forms. A GET can still match another route's variable."""
+    if (rule := match_rule(path, "POST")) is None or not rule.endpoint.startswith("console."):
+        return False
+    page = match_rule(path, "GET")
+    return page is None or len(page.arguments) > len(rule.arguments)
 
 
 def match_rule(path: str, method: str) -> Rule | None:

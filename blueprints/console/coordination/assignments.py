@@ -76,10 +76,10 @@ def cancel(session: Session, assignment_id: str) -> Response:
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     try:
         cancel_assignment(session, current_user.admin, raw_id, forms.read_reason())
-    except EventFinal:
-        return _render_assignment(
-            session, assignment_id, forms.FormError(ALREADY_ENDED, status=409)
-        )
+    except EventFinal as final:
+        if final.members["event_status"] != AssignmentState.CANCELLED:
+            error = forms.FormError(ALREADY_ENDED, status=409)
+            return _render_assignment(session, assignment_id, error)
     return redirect(url_for(".show", assignment_id=assignment_id), 303)
 
 

@@ -9,7 +9,11 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.forms import (
+    FormError,
+    field_errors,
+    submit_once,
+)
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.user import current_user
@@ -41,20 +45,20 @@ def index(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
+@submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
-    if (created_id := previous_result(session)) is not None:
-        return _redirect_to_secret(session, agent_id, created_id.decode(), None)
     try:
         credential, secret = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
-    save_result(session, credential.public_id.encode())
-    return _redirect_to_secret(session, agent_id, credential.public_id, secret)
+    url = url_for(".index", agent_id=agent_id, created=credential.public_id, new="secret")
+    return redirect_with_secret(session, url, secret)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Register public key")
+@submit_once
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
     load_inbox(session, agent_id)
@@ -91,13 +95,6 @@ def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     if "dismiss" in request.form:
         return redirect(url_for("console.overview.index"), 303)
     return redirect(url_for(".index", agent_id=agent_id), 303)
-
-
-def _redirect_to_secret(
-    session: Session, agent_id: str, credential_id: str, secret: str | None
-) -> Response:
-    url = url_for(".index", agent_id=agent_id, created=credential_id, new="secret")
-    return redirect_with_secret(session, url, secret)
 
 
 def _parse_json_object(text: str) -> dict[str, Any] | None:

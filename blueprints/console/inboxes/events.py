@@ -116,8 +116,9 @@ def cancel(session: Session, event_id: str) -> Response:
             session, current_user.admin, decode_id(Prefix.EVENT, event_id), read_reason()
         )
     except EventFinal as exc:
-        error = f"This event is already {exc.members['event_status']}, so you cannot cancel it."
-        return _render_event(session, event_id, FormError(error, status=409))
+        if (status := exc.members["event_status"]) != Status.CANCELLED:
+            error = f"This event is already {status}, so you cannot cancel it."
+            return _render_event(session, event_id, FormError(error, status=409))
     return redirect(url_for(".show", event_id=event_id), 303)
 
 

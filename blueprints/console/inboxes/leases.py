@@ -49,13 +49,13 @@ def release(session: Session, agent_id: str) -> Response:
         error = f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters."
         return _render_form(session, agent, request.form, forms.FormError(errors={"why": error}))
     if (stored := forms.previous_result(session)) is not None:
-        count = int.from_bytes(stored)
+        count = int(stored)
     else:
         admin = current_user.admin
         count = len(release_leases(session, admin, agent, generations, reason=reason or None))
         if not count:
             return _render_form(session, agent, request.form, forms.FormError(status=409))
-        forms.save_result(session, count.to_bytes(2))
+        forms.save_result(session, str(count))
     if len(generations) == 1:
         (event_id,) = generations
         return redirect(

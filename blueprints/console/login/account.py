@@ -10,7 +10,7 @@ from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import login_required, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.common.responses import render_form
@@ -43,6 +43,7 @@ def create_link(session: Session) -> Response:
 
 @blueprint.post("/account/sessions/<session_id>/revoke")
 @login_required
+@submit_once
 def revoke(session: Session, session_id: str) -> Response:
     """End one of the member's own sessions."""
     revoke_session(session, current_user.member, session_id, audit=current_user.origin)

@@ -13,7 +13,7 @@ from werkzeug import Response
 
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filters import describe_browser
-from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.guard import login_required, permission_required
 from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
 from blueprints.console.common.user import current_user
@@ -87,6 +87,7 @@ def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
 
 @blueprint.post("/account/passkeys/<passkey_id>/remove")
 @permission_required(None, sudo_label="Remove passkey")
+@submit_once
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""
     passkeys.remove_passkey(session, current_user.member, passkey_id, audit=current_user.origin)

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from flask import Blueprint, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import permission_required
-from blueprints.console.common.new_secrets import create_secret_once, take_secret
+from blueprints.console.common.new_secrets import (
+    redirect_with_secret,
+    take_secret,
+)
 from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
@@ -36,17 +38,18 @@ def show(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/connect")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
+@submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it inside the snippets once."""
     chosen: dict[str, Any] = {
         name: request.form.get(name, "")[:64] or None for name in ("project", "client")
     }
     url = url_for(".show", agent_id=agent_id, new="secret", **chosen)
-    add = partial(add_secret, session, current_user.admin, PrincipalKind.AGENT, agent_id)
     try:
-        return create_secret_once(session, url, lambda: add()[1])
+        _, secret = add_secret(session, current_user.admin, PrincipalKind.AGENT, agent_id)
     except TooManyKeys as error:
         return _render_tab(session, agent_id, FormError(error.detail, status=409))
+    return redirect_with_secret(session, url, secret)
 
 
 def _render_tab(

@@ -16,7 +16,11 @@ from werkzeug import Response
 
 from blueprints.console.access.scope_labels import PRESETS, PRESETS_BY_NAME
 from blueprints.console.common.edit_form import split_words
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
+from blueprints.console.common.forms import (
+    FormError,
+    field_errors,
+    submit_once,
+)
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret
@@ -28,7 +32,6 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
 from restante.errors import LimitReached, ValidationFailed
-from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, parse_scope
 
@@ -60,24 +63,20 @@ def new(session: Session) -> Response:
     sudo_label="Create agent",
     max_bytes=MAX_FORM_BYTES,
 )
+@submit_once
 def create(session: Session) -> Response:
     """Create the agent once. Then show its secret, or return to the approval that needs no secret."""
-    approval_url = _find_approval_url()
-    agent_id, secret = previous_result(session), None
-    if agent_id is None:
-        slugs = load_slugs(session)
-        try:
-            agent = create_from_form(session, slugs, with_secret=approval_url is None)
-        except (ValidationFailed, LimitReached) as error:
-            # Raising rolls the transaction back, so that no new project is left behind.
-            abort(_render_form(slugs, describe_error(error)))
-        agent_id, secret = agent.id, agent.client_secret
-        save_result(session, agent_id)
-    public_id = encode_id(Prefix.AGENT, agent_id)
+    approval_url, slugs = _find_approval_url(), load_slugs(session)
+    try:
+        agent = create_from_form(session, slugs, with_secret=approval_url is None)
+    except (ValidationFailed, LimitReached) as error:
+        # Raising rolls the transaction back, so that no new project is left behind.
+        abort(_render_form(slugs, describe_error(error)))
+    public_id = agent.public_id
     if approval_url is not None:
         return redirect(f"{urlsplit(approval_url).path}?agent={public_id}", 303)
     url = url_for("console.connect.show", agent_id=public_id, project=_read_project(), new="agent")
-    return redirect_with_secret(session, url, secret)
+    return redirect_with_secret(session, url, agent.client_secret)
 
 
 def _read_project() -> str:

@@ -14,7 +14,7 @@ from wtforms import ValidationError
 
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common.edit_form import EditField, EditForm, TextField
-from blueprints.console.common.forms import FormError, create_once
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_live_agent, load_slugs
 from blueprints.console.common.responses import render_form
@@ -104,6 +104,7 @@ def new(session: Session) -> Response:
 
 @blueprint.post("/events/new")
 @permission_required(Permission.EVENTS_SEND, max_bytes=BodyLimit.PAYLOAD_FORM)
+@submit_once
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""
     form = EventForm()
@@ -141,7 +142,7 @@ def find_recipient(session: Session, address: str) -> Client | None:
 
 def _publish(session: Session, recipient: Client, payload: str, **fields: Any) -> bytes:
     publish = partial(publish_as_member, session, current_user.admin, recipient.id)
-    return create_once(session, lambda: publish(payload=payload.encode(), **fields).event_id)
+    return publish(payload=payload.encode(), **fields).event_id
 
 
 def _describe_problem(problem: Mapping[str, str]) -> tuple[str, str]:

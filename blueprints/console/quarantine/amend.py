@@ -6,7 +6,7 @@ import json
 from dataclasses import replace
 
 import orjson
-from flask import Blueprint, render_template, request
+from flask import Blueprint, redirect, render_template, request
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
@@ -17,7 +17,7 @@ from blueprints.console.common.json_format import format_json
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
-from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
+from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
 from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
@@ -42,8 +42,8 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
-    if step == "go" and (job_id := forms.previous_result(session)) is not None:
-        return redirect_to_job(job_id)
+    if step == "go" and (job_url := forms.previous_result(session)):
+        return redirect(job_url, 303)
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if event.assigned or not quarantined:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409

@@ -7,7 +7,7 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import create_once
+from blueprints.console.common.forms import submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names
 from blueprints.console.common.user import current_user
@@ -92,10 +92,10 @@ def dismiss(session: Session, job_id: str) -> Response:
     return redirect(url_for(".show", job_id=job_id), 303)
 
 
+@submit_once
 def start_job_once(session: Session, order: jobs.BulkRequest) -> Response:
     """Start a job unless this form was submitted before, and redirect to the job."""
-    job_id = create_once(session, lambda: jobs.start_job(session, current_user.admin, order))
-    return redirect_to_job(job_id)
+    return redirect_to_job(jobs.start_job(session, current_user.admin, order))
 
 
 def redirect_to_job(job_id: bytes) -> Response:

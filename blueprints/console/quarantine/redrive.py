@@ -79,6 +79,8 @@ def discard(session: Session) -> ResponseReturnValue:
 
 
 def _render_dry_run(session: Session, action: BulkAction) -> ResponseReturnValue:
+    if not request.args:  # The address that the form posts to was reopened.
+        return redirect(url_for("console.quarantine.index"), 303)
     admin, draft = current_user.admin, load_bulk_form(session)
     selection = _load_selection(session, draft)
     order = jobs.BulkRequest(action=action, chosen=selection.target, reason="", canary=True)

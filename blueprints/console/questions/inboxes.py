@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from flask import Blueprint, flash, redirect, url_for
@@ -12,7 +11,7 @@ from werkzeug import Response
 
 from blueprints.console.common.edit_form import EditForm, TextField, WordsField
 from blueprints.console.common.filters import untrusted
-from blueprints.console.common.forms import create_once
+from blueprints.console.common.forms import submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_slugs
 from blueprints.console.common.responses import render_form
@@ -55,13 +54,13 @@ def new(session: Session) -> Response:
     draft_form=QuestionInboxForm,
     max_bytes=MAX_FORM_BYTES,
 )
+@submit_once
 def create(session: Session) -> Response:
     """Create the inbox."""
     form = QuestionInboxForm()
 
     def create_inbox(answered_by: list[str], **values: Any) -> bytes:
-        add = partial(create_question_inbox, session, current_user.admin, emails=answered_by)
-        return create_once(session, lambda: add(**values).id)
+        return create_question_inbox(session, current_user.admin, emails=answered_by, **values).id
 
     if (agent_id := form.create(create_inbox)) is None:
         return _render_form(session, form)

@@ -16,7 +16,7 @@ from wtforms import ValidationError
 
 from blueprints.api_common.body_limits import BodyLimit
 from blueprints.console.common.edit_form import EditForm, TextField
-from blueprints.console.common.forms import FormError, create_once
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.responses import render_form
@@ -105,10 +105,11 @@ def new(session: Session) -> Response:
 
 @blueprint.post("/schedules/new")
 @permission_required(Permission.SCHEDULES_MANAGE, max_bytes=BodyLimit.PAYLOAD_FORM)
+@submit_once
 def create(session: Session) -> Response:
     """Create the schedule once, and open its page."""
     form = ScheduleForm()
-    raw_id = form.create(lambda **fields: create_once(session, partial(_create, session, **fields)))
+    raw_id = form.create(partial(_create, session))
     if raw_id is None:
         return _render_new(session, form)
     return redirect(url_for(".show", schedule_id=encode_id(Prefix.SCHEDULE, raw_id)), 303)
@@ -158,6 +159,7 @@ def resume(session: Session, schedule_id: str) -> Response:
 
 @blueprint.post("/schedules/<schedule_id>/delete")
 @permission_required(Permission.SCHEDULES_MANAGE)
+@submit_once
 def delete(session: Session, schedule_id: str) -> Response:
     """Delete the schedule. The events that it published are kept."""
     manage.delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))

@@ -11,9 +11,12 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.guard import permission_required
-from blueprints.console.common.new_secrets import create_secret_once, take_secret
+from blueprints.console.common.new_secrets import (
+    redirect_with_secret,
+    take_secret,
+)
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
 from restante.errors import ValidationFailed
@@ -48,8 +51,7 @@ def update(session: Session, source_id: str) -> Response:
     source = get_source(session, current_user.admin, source_id)
     secret = request.form.get("secret", "").strip()
     if not secret and source.scheme in CHOSEN_SECRET_SCHEMES:
-        url = url_for(".edit", source_id=source.public_id, new="secret")
-        return create_secret_once(session, url, lambda: _generate(session, source))
+        return _generate(session, source)
     try:
         _save_secret(session, source, secret)
     except ValidationFailed as error:
@@ -68,10 +70,12 @@ def revoke_old(session: Session, source_id: str) -> Response:
     return redirect(url_for("console.sources.show", source_id=source_id), 303)
 
 
-def _generate(session: Session, source: Source) -> str:
+@submit_once
+def _generate(session: Session, source: Source) -> Response:
     secret = generate_secret(source.scheme)
     _save_secret(session, source, secret)
-    return secret
+    url = url_for(".edit", source_id=source.public_id, new="secret")
+    return redirect_with_secret(session, url, secret)
 
 
 def _save_secret(session: Session, source: Source, secret: str) -> None:

@@ -21,7 +21,7 @@ from blueprints.console.common.edit_form import (
     LinesField,
     TextField,
 )
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.common.new_secrets import redirect_with_secret
@@ -132,6 +132,7 @@ def new(session: Session) -> Response:
     draft_form=NewSourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
+@submit_once
 def create(session: Session) -> Response:
     """Create a source, and redirect to its generated secret or to its setup steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
@@ -210,6 +211,7 @@ def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
 
 @blueprint.post("/sources/<source_id>/delete")
 @permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source")
+@submit_once
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)

@@ -11,7 +11,7 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -63,6 +63,7 @@ def tenants(session: Session) -> Response:
 
 @blueprint.post("/platform/tenants")
 @permission_required(Permission.TENANTS_WRITE, sudo_label="Create tenant")
+@submit_once
 def create_tenant(session: Session) -> Response:
     """Create a tenant."""
     name = request.form.get("name", "").strip()

@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common.edit_form import EditField, EditForm, WholeNumberField
-from blueprints.console.common.forms import FormError, field_errors
+from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import render_form
 from blueprints.console.common.user import current_user
@@ -115,6 +115,7 @@ def index(session: Session) -> Response:
 
 @blueprint.post("/projects")
 @permission_required(Permission.AGENTS_WRITE)
+@submit_once
 def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
     slug = request.form.get("slug", "").strip()

@@ -134,8 +134,8 @@ def test_wu_041_method_override_is_ignored(world: World) -> None:
     browser = signed_in(world)
     good = {"csrf": browser.token(), "_method": "POST"}
     headers = {"X-HTTP-Method-Override": "POST", **HTML}
-    assert browser.get("/sign-out", query_string=good, headers=headers).status_code == 405
-    assert browser.ask("HEAD", "/sign-out", headers=headers).status_code == 405
+    assert browser.get("/sign-out", query_string=good, headers=headers).status_code == 303
+    assert browser.ask("HEAD", "/sign-out", headers=headers).status_code == 303
     assert browser.get("/account").status_code == 200
 
 

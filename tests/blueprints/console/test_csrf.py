@@ -154,7 +154,7 @@ def test_wu_005_get_and_head_change_nothing(world: World) -> None:
         for method in ("GET", "HEAD", "GET", "HEAD"):
             response = browser.ask(method, placeholder_url(rule))
             # This route rejects a request that names no client.
-            expected = (400,) if rule.rule == "/oauth/authorize" else (200, 303, 404, 405, 422)
+            expected = (400,) if rule.rule == "/oauth/authorize" else (200, 303, 404, 422)
             assert response.status_code in expected, rule.rule
     assert dump_tables(world) == before
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy import update
 
 from restante.ids import Prefix, decode_id
+from restante.models.coordination import Assignment
 from restante.models.members import Role
 from restante.notifications.presence import write_presence
 from tests.blueprints.console.support.browser import (
@@ -119,6 +121,8 @@ def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bo
     browser.get(path)
     assert "Cancel assignment…" not in browser.answer.text
     form = {"csrf": browser.token(), "why": "again"}
+    assert browser.post(f"{path}/cancel", form).location == path
+    world.state.database.run(lambda s: s.execute(update(Assignment).values(state="completed")))
     assert browser.post(f"{path}/cancel", form).status_code == 409
     assert "This assignment has already finished" in browser.page.text
 

@@ -152,7 +152,10 @@ def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: C
         assert actions(world)[-1] == ("event.cancel", "done")
         assert alice.get(f"A/inbox/{item['event_id']}").json["status"] == "cancelled"
         form = {"csrf": browser.token(), "why": "again"}
-        assert browser.post(f"{path}/cancel", form).status_code == 409
+        assert browser.post(f"{path}/cancel", form).location == path
+    done = bob.publish(alice)[0]["event_id"]
+    alice.post(f"A/inbox/{alice.claim()[0]['event_id']}/ack", {"claim_generation": 1})
+    assert browser.post(f"/events/{done}/cancel", form).status_code == 409
     world.tenant("rival", "main")
     (mine,) = bob.publish(alice)
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

@@ -23,6 +23,8 @@ FORM_PAGE = "/scopes?agent=x"
 PAGE_BY_POST_URL = {
     f"/callbacks/cb_{'0' * 32}/approve": f"/callbacks/cb_{'0' * 32}",
     f"/events/evt_{'0' * 32}/amend": f"/events/evt_{'0' * 32}",
+    "/device/approve": "/device",
+    "/inboxes/pause": "/inboxes",
     "/scopes/preview": "/scopes",
     "/scopes/apply": "/scopes",
     f"/members/opr_{'0' * 32}/role": f"/members/opr_{'0' * 32}",
@@ -111,14 +113,10 @@ def test_theme_change_by_script_returns_204(browser: Browser, world: World) -> N
 
 
 @pytest.mark.parametrize("headers", [BROWSER, {"Accept": "*/*"}, {}], ids=str)
-def test_get_on_post_only_url_links_to_its_page(browser: Browser, headers: dict[str, str]) -> None:
+def test_get_on_post_only_url_leads_to_its_page(browser: Browser, headers: dict[str, str]) -> None:
     for path, there in PAGE_BY_POST_URL.items():
         response = browser.get(path, headers=headers)
-        assert response.content_type == "text/html; charset=utf-8", path
-        if response.status_code == 405:
-            assert browser.page.one("a", href=there).text == "Back to the page"
-        else:
-            assert response.status_code == 404
+        assert (response.status_code, response.location) == (303, there), path
     response = browser.get("/inboxes/x/memory/x", headers=headers)
     assert (response.status_code, browser.heading) == (404, "Page not found")
     json = browser.get("/inboxes/x/memory/x", headers={"Accept": "application/json"})

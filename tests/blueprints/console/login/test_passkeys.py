@@ -373,7 +373,9 @@ def test_recovery_link_is_shown_once_and_expires(world: World, browser: Browser)
     form = browser.page.form(path)
     browser.post(path, form)
     link = browser.page.one("p", id="link").text.removeprefix(ORIGIN)
-    assert browser.post(path, form).status_code == 409
+    assert browser.post(path, form).status_code == 303
+    assert "already created" in browser.follow().text
+    assert link not in browser.answer.text
     assert Browser(world).get(link).status_code == 200
     world.pass_time(3601)
     assert Browser(world).get(link).status_code == 410
