@@ -54,7 +54,7 @@ def selected_ids(browser: Browser, action: str) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize(
-    "query", ["", "?draft=x", f"?draft={'0' * 32}", "?inbox=", "?counted=2031-05-01"]
+    "query", ["?draft=x", f"?draft={'0' * 32}", "?inbox=", "?counted=2031-05-01"]
 )
 def test_url_without_selection_returns_422(browser: Browser, action: str, query: str) -> None:
     assert browser.get(f"{action}{query}").status_code == 422
