@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -24,10 +24,7 @@ RECOVERY_UNAVAILABLE = (
     "Recovery links are turned off, because this server uses an identity provider. Recover the "
     "account at the provider."
 )
-ALREADY_CREATED = (
-    "You created a recovery link a moment ago, and a link is shown only once. If you did not copy "
-    "it, create another link."
-)
+ALREADY_CREATED = "The link was already created. If you did not copy it, create another link."
 ROLE_DESCRIPTIONS = {
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
@@ -54,11 +51,14 @@ def new(session: Session) -> Response:
 @permission_required(Permission.MEMBERS_WRITE, sudo_label="Invite member")
 def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
+    if member_id := forms.previous_result(session):
+        return _report_existing_link(member_id)
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
         member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
         return _render_form(forms.FormError(errors=forms.field_errors(error)))
+    forms.save_result(session, member.public_id)
     return _render_link(session, member, secret)
 
 
@@ -85,12 +85,12 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
         return _render_member(session, member_id, forms.FormError(RECOVERY_UNAVAILABLE, status=409))
     manage.read_member(session, current_user.admin, member_id)
     if forms.previous_result(session) is not None:
-        return _render_member(session, member_id, forms.FormError(ALREADY_CREATED, status=409))
+        return _report_existing_link(member_id)
     try:
         member, secret = manage.create_recovery_link(session, current_user.admin, member_id)
     except MemberDisabled as error:
         return _render_member(session, member_id, forms.FormError(error.detail, status=409))
-    forms.save_result(session, member.id)
+    forms.save_result(session, member_id)
     return _render_link(session, member, secret, is_recovery=True)
 
 
@@ -157,6 +157,7 @@ def end_sessions(session: Session, member_id: str) -> Response:
 
 @blueprint.post("/members/<member_id>/sessions/<session_id>/end")
 @permission_required(Permission.MEMBERS_DISABLE)
+@forms.submit_once
 def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     manage.end_member_session(session, current_user.admin, member_id, session_id)
@@ -167,6 +168,11 @@ def _describe_permissions(role: Role) -> list[str]:
     """Return what a role may do, without the parts that apply only to services."""
     descriptions = (rule.description for rule in RULES.values() if role in rule.roles)
     return [description.partition(" (a service ")[0] for description in descriptions]
+
+
+def _report_existing_link(member_id: str) -> Response:
+    flash(ALREADY_CREATED, "info")
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.context_processor

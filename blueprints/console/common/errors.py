@@ -43,11 +43,6 @@ _BY_EXCEPTION: dict[type[Exception], ErrorPage] = {
     WrongHost: ErrorPage(
         421, "Wrong host name", "The console is available only at the following URL."
     ),
-    errors.IdempotencyInFlight: ErrorPage(
-        409,
-        "Form already submitted",
-        "Your first submission is still being processed. Go back and reload to see the result.",
-    ),
     errors.IdempotencyKeyReused: ErrorPage(
         422,
         "Form already submitted",
@@ -61,9 +56,6 @@ _BY_EXCEPTION: dict[type[Exception], ErrorPage] = {
         503, "Server is busy", "Nothing was changed. Try again in a moment."
     ),
 }
-_METHOD_NOT_ALLOWED = ErrorPage(
-    405, "Method not allowed", "This URL does not support the request method. Nothing was changed."
-)
 _SERVER_ERROR = ErrorPage(
     500,
     "Server error",
@@ -72,7 +64,7 @@ _SERVER_ERROR = ErrorPage(
 _BY_STATUS = {
     400: ErrorPage(400, "Bad request", "The server could not read the form. Nothing was changed."),
     404: _NOT_FOUND,
-    405: _METHOD_NOT_ALLOWED,
+    405: ErrorPage(405, "Method not allowed", "This URL does not support the request method."),
     413: ErrorPage(413, "Form too large", "The form exceeds the size limit. Nothing was changed."),
 }
 
@@ -86,7 +78,9 @@ def register_routing_errors(app: Flask) -> None:
         signed_in = read_cookie(SESSION_COOKIE) is not None and html == json
         if request.path.startswith(API_PREFIXES) or not (html > json or signed_in):
             return problems.handle_http_exception(error)
-        return responses.add_security_headers(render_error(error))
+        return responses.add_security_headers(
+            responses.redirect_reopened_form() or render_error(error)
+        )
 
     app.register_error_handler(404, handle)
     app.register_error_handler(405, handle)
@@ -117,7 +111,6 @@ def render_error(error: Exception) -> Response:
         back_url=error.back_url if isinstance(error, InvalidInput) else None,
         sign_in_url=responses.sign_in_url() if isinstance(error, SignedOut) else None,
         list_page=sections[0] if sections else None,
-        page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
     )
     response = make_response(html, page.status)
     if isinstance(error, errors.RateLimited):

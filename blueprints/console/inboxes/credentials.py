@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, request, url_for
@@ -40,22 +39,20 @@ def index(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
+@forms.submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
-    list_url = partial(url_for, ".index", agent_id=agent_id)
-    if (created_id := forms.previous_result(session)) is not None:
-        return redirect(list_url(created=created_id.decode(), new="secret"), 303)
     try:
         credential, secret = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
         return _render_list(session, agent_id, forms.FormError(exc.detail, status=409))
-    forms.save_result(session, credential.public_id.encode())
-    url = list_url(created=credential.public_id, new="secret")
+    url = url_for(".index", agent_id=agent_id, created=credential.public_id, new="secret")
     return redirect_with_secret(session, url, secret)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Register public key")
+@forms.submit_once
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
     load_inbox(session, agent_id)

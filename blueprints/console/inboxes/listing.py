@@ -28,11 +28,12 @@ from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
-from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import list_waits
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
+from restante_server.extensions import run_transaction
 
 blueprint = Blueprint("inboxes", __name__)
 
@@ -52,6 +53,7 @@ STATE_LABELS = {
 DEFAULT_SORT = inboxes.InboxSort.PENDING
 """The fullest inboxes come first by default."""
 MAX_EXPORTED_AGENTS = 10_000
+AGENTS_PER_TRANSACTION = 200
 _COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 EXPORT_COLUMNS = (
     *("agent_id", "name", "status", "paused", "projects"),
@@ -283,20 +285,32 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
 
 
 @blueprint.post("/inboxes/export")
-@permission_required(Permission.EVENTS_READ)
-def export(session: Session) -> Response:
+@permission_required(Permission.EVENTS_READ, own_transactions=True)
+def export() -> Response:
     """Return the agents that match the filter as CSV. This is a POST because it is audited."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
     if query.errors:
         raise forms.InvalidInput(forms.join_errors(query.errors), back_url=query.url())
-    inboxes, more = query.load_page(session, limit=MAX_EXPORTED_AGENTS, token=None)
-    if more:
+    by_name = replace(
+        query, sort=inboxes.InboxSort.NAME, reverse=False
+    )  # Counts change between pages.
+    rows, token = list[str](), None
+
+    def load_rows(session: Session) -> Page[str]:
+        page = by_name.load_page(session, limit=AGENTS_PER_TRANSACTION, token=token)
+        projects = inboxes.load_granted_projects(session, page.items)
+        return page.map(lambda inbox: _format_row(inbox, projects[inbox.agent.id]))
+
+    while len(rows) <= MAX_EXPORTED_AGENTS:
+        loaded, token = run_transaction(load_rows)
+        rows += loaded
+        if token is None:
+            break
+    if len(rows) > MAX_EXPORTED_AGENTS:
         detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
         raise forms.InvalidInput(detail, title="Too many agents", back_url=query.url())
-    projects = load_granted_projects(session, inboxes)
-    rows = [_format_row(inbox, projects[inbox.agent.id]) for inbox in inboxes]
     reason = f"Agents exported: {len(rows)}"
-    admin.record(session, Action.AGENT_EXPORT, reason=reason)
+    run_transaction(lambda session: admin.record(session, Action.AGENT_EXPORT, reason=reason))
     return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
 
 

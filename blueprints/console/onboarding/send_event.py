@@ -15,7 +15,7 @@ from wtforms import ValidationError
 from blueprints.api_common import BodyLimit
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditField, EditForm, TextField
-from blueprints.console.common.forms import FormError, create_once
+from blueprints.console.common.forms import FormError, submit_once
 from blueprints.console.common.lookups import load_live_agent, load_slugs
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
@@ -102,6 +102,7 @@ def new(session: Session) -> Response:
 
 @blueprint.post("/events/new")
 @permission_required(Permission.EVENTS_SEND, max_bytes=BodyLimit.PAYLOAD_FORM)
+@submit_once
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""
     form = EventForm()
@@ -139,7 +140,7 @@ def find_recipient(session: Session, address: str) -> Client | None:
 
 def _publish(session: Session, recipient: Client, payload: str, **fields: Any) -> bytes:
     publish = partial(publish_as_member, session, current_user.admin, recipient.id)
-    return create_once(session, lambda: publish(payload=payload.encode(), **fields).event_id)
+    return publish(payload=payload.encode(), **fields).event_id
 
 
 def _describe_problem(problem: Mapping[str, str]) -> tuple[str, str]:

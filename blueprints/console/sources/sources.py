@@ -18,13 +18,9 @@ from werkzeug import Response
 from wtforms import ValidationError
 
 from blueprints.console.common import current_user, edit_form, permission_required, render_form
-from blueprints.console.common.forms import FormError, field_errors, paging
+from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.new_secrets import (
-    create_secret_once,
-    redirect_with_secret,
-    take_secret,
-)
+from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
@@ -125,6 +121,7 @@ def new(session: Session) -> Response:
     draft_form=NewSourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
+@submit_once
 def create(session: Session) -> Response:
     """Create a source, and redirect to its generated secret or to its setup steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
@@ -203,6 +200,7 @@ def confirm_delete(session: Session, source_id: str) -> str:
 
 @blueprint.post("/sources/<source_id>/delete")
 @permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source")
+@submit_once
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)
@@ -250,8 +248,7 @@ def update_secret(session: Session, source_id: str) -> Response:
     source = manage.get_source(session, current_user.admin, source_id)
     secret = request.form.get("secret", "").strip()
     if not secret and source.scheme in CHOSEN_SECRET_SCHEMES:
-        url = url_for(".edit_secret", source_id=source.public_id, new="secret")
-        return create_secret_once(session, url, lambda: _generate_secret(session, source))
+        return _generate_secret(session, source)
     try:
         _save_secret(session, source, secret)
     except ValidationFailed as error:
@@ -270,10 +267,12 @@ def revoke_old_secrets(session: Session, source_id: str) -> Response:
     return redirect(url_for(".show", source_id=source_id), 303)
 
 
-def _generate_secret(session: Session, source: Source) -> str:
+@submit_once
+def _generate_secret(session: Session, source: Source) -> Response:
     secret = generate_secret(source.scheme)
     _save_secret(session, source, secret)
-    return secret
+    url = url_for(".edit_secret", source_id=source.public_id, new="secret")
+    return redirect_with_secret(session, url, secret)
 
 
 def _save_secret(session: Session, source: Source, secret: str) -> None:

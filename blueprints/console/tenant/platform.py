@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
-from blueprints.console.common.forms import FormError, paging
+from blueprints.console.common.forms import FormError, paging, submit_once
 from restante import __version__
 from restante.accounts.names import display_names
 from restante.accounts.suspension import change_suspension
@@ -60,6 +60,7 @@ def tenants(session: Session) -> Response:
 
 @blueprint.post("/platform/tenants")
 @permission_required(Permission.TENANTS_WRITE, sudo_label="Create tenant")
+@submit_once
 def create_tenant(session: Session) -> Response:
     """Create a tenant."""
     name = request.form.get("name", "").strip()
