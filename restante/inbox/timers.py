@@ -25,8 +25,7 @@ from restante.storage.group_commit import RunSeparately
 from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200
-MAX_ROUNDS, SQLITE_ROUNDS = 10, 3
-"""The most batches in one transaction. On SQLite, all other transactions wait for it."""
+MAX_ROUNDS = 10
 MAX_IN_GROUP = 5
 """The most timers that one inbox may run while other requests wait for the same transaction."""
 TIMER_COLUMNS = (LeaseEntry.due_at, TimerEntry.due_at, ScheduledEvent.due_at)
@@ -39,15 +38,16 @@ def run_due(
     recipient_id: bytes,
     *,
     nowait: bool = False,
+    rounds: int = MAX_ROUNDS,
     on_locked: Callable[[bytes], None] | None = None,
 ) -> int:
-    """Run the due timers of one inbox, and return how many events changed.
+    """Run up to `rounds` batches of one inbox's due timers, and return how many events changed.
 
     With `nowait`, scheduled events are left for the next run if a publisher has locked the inbox.
     `on_locked` then receives the inbox's id.
     """
     moved = 0
-    for _ in range(SQLITE_ROUNDS if session.connection().dialect.name == "sqlite" else MAX_ROUNDS):
+    for _ in range(rounds):
         appended, has_more = _append_scheduled(
             session, recipient_id, nowait=nowait, on_locked=on_locked
         )

@@ -35,6 +35,9 @@ from restante_server.streams import OpenStreams
 BATCH_SIZE = 100
 """Inboxes, assignments or quarantined events per pass."""
 
+TIMER_ROUNDS = 3
+"""Batches of timers per transaction. On SQLite, all other transactions wait for it."""
+
 MAX_SWEPT_STREAMS = 2_000
 
 
@@ -53,10 +56,10 @@ def run_inbox_timers(job: Job) -> JobResult:
     job.cursor = due[-1] if len(due) == BATCH_SIZE else b""
     moved = failed = 0
     locked: list[bytes] = []
-    run_without_waiting = partial(run_due, nowait=True, on_locked=locked.append)
+    run_now = partial(run_due, nowait=True, rounds=TIMER_ROUNDS, on_locked=locked.append)
     for recipient_id in round_robin:
         try:
-            moved += job.database.run(partial(run_without_waiting, recipient_id=recipient_id))
+            moved += job.database.run(partial(run_now, recipient_id=recipient_id))
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             message = "Could not process an inbox's expired leases and due events."
