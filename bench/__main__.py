@@ -13,23 +13,41 @@ import subprocess
 import sys
 import tempfile
 import time
+import traceback
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from bench import results
 from bench.harness.databases import NAMES, read_settings, start_backend
-from bench.harness.scenario import Context, Target
+from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.system import MachineLoad
 from bench.peers import PEERS
-from bench.scenarios import idle, noisy_neighbor, snapshot, throughput, worker
+from bench.scenarios import connected, idle, noisy_neighbor, returning, snapshot, worker
+
+
+class Scenario(NamedTuple):
+    """A scenario, the databases that it uses by default, and the peers that it supports.
+
+    Attributes:
+        tuned: Whether the databases get extra memory. Scenarios that measure memory use none.
+
+    """
+
+    run: Callable[[Context], Outcome]
+    kinds: Sequence[str]
+    peers: Sequence[str] = ()
+    tuned: bool = True
+
 
 SCENARIOS = {
-    "worker": worker.run,
-    "throughput": throughput.run,
-    "idle": idle.run,
-    "noisy_neighbor": noisy_neighbor.run,
-    "snapshot": snapshot.run,
+    "worker": Scenario(worker.run, list(NAMES), list(PEERS)),
+    "returning": Scenario(returning.run, ["sqlite", "mariadb"], ["nats"]),
+    "connected": Scenario(connected.run, ["sqlite", "mariadb"], ["nats"], tuned=False),
+    "idle": Scenario(idle.run, list(NAMES), tuned=False),
+    "noisy_neighbor": Scenario(noisy_neighbor.run, ["mariadb"]),
+    "snapshot": Scenario(snapshot.run, ["mariadb"]),
 }
 RESULTS_FOLDER = Path(__file__).with_name("results")
 
@@ -40,11 +58,19 @@ def main() -> None:
     sys.stdout.reconfigure(line_buffering=True)  # Show progress when the output is redirected.
     args.rounds = args.rounds or (1 if args.short else 5)
     start = time.monotonic()
-    targets = [target for name in args.scenarios for target in _run_scenario(name, args)]
+    targets, failed = [], []
+    for name in args.scenarios:
+        try:
+            targets += _run_scenario(name, args)
+        except Exception:  # noqa: BLE001 - the other scenarios can still be measured
+            traceback.print_exc()
+            failed.append(name)
     print(f"\nTargets (the run took {time.monotonic() - start:.0f} s):")
     for target in targets:
         print(target)
     print(f"\nSaved the results in {args.out}")
+    if failed:
+        sys.exit(f"These scenarios failed, and saved no results: {', '.join(failed)}.")
     if args.strict and not all(target.met for target in targets):
         sys.exit(1)
 
@@ -52,11 +78,15 @@ def main() -> None:
 def _run_scenario(name: str, args: argparse.Namespace) -> list[Target]:
     """Run a scenario on new databases, and save its results."""
     print(f"\n{name}")
+    scenario = SCENARIOS[name]
+    peers = [peer for peer in args.peers if peer in scenario.peers]
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder))).absolute()
         folder.chmod(0o711)  # PostgreSQL may run as another user.
-        tuned = name != "idle"  # A small server runs its database with the default memory.
-        backends = [start_backend(kind, folder / kind, stack, tuned=tuned) for kind in args.kinds]
+        backends = [
+            start_backend(kind, folder / kind, stack, tuned=scenario.tuned)
+            for kind in args.kinds or scenario.kinds
+        ]
         conditions = {
             "commit": _describe_commit(),
             "machine": _machine(),
@@ -65,7 +95,7 @@ def _run_scenario(name: str, args: argparse.Namespace) -> list[Target]:
             "short": args.short,
         }
         load = MachineLoad()
-        outcome = SCENARIOS[name](Context(backends, folder, args))
+        outcome = scenario.run(Context(backends, folder, args, peers))
         results.save(args.out, name, outcome, conditions | {"load": load.to_dict()})
     return outcome.targets
 
@@ -75,24 +105,22 @@ def _make_parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     for option, default, meaning in (
         ("--scenarios", SCENARIOS, "scenarios to run"),
-        ("--kinds", NAMES, "databases to run Restante on"),
+        ("--kinds", (), f"databases to run Restante on, out of {','.join(NAMES)}"),
         ("--peers", PEERS, "other queues to compare with"),
-        ("--batches", ("1", "100"), "batch sizes for throughput"),
     ):
         add(
             option,
             type=lambda text: text.replace(",", " ").split(),
             default=",".join(default),
-            help=f"{meaning} (default: %(default)s)",
+            help=f"{meaning} (default: {','.join(default) or 'depends on the scenario'})",
         )
     add("--short", action="store_true", help="use one round and shorter measurements")
-    add("--rounds", type=int, help="rounds for worker and throughput (default: 5)")
+    add("--rounds", type=int, help="rounds for worker, and for latencies (default: 5)")
     add(
         "--seconds",
         type=float,
-        default=0.8,
-        help="length of each phase in throughput, and half the length of a worker trial "
-        "(default: %(default)s)",
+        default=1.6,
+        help="length of a worker trial (default: %(default)s)",
     )
     add("--agents", type=int, default=10, help="agents in idle (default: %(default)s)")
     add("--events", type=int, default=10_000, help="stored events in idle (default: %(default)s)")

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import argparse
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from pathlib import Path
 
 from bench.harness.databases import NAMES
-from bench.harness.load import PHASES
 from bench.harness.scenario import Result
 from bench.peers.restante_http import TITLES
 from bench.results import Results, load
@@ -22,7 +21,7 @@ ROOT = Path(__file__).parents[1]
 RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
 PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
 CHART = ROOT / "docs/images/performance.svg"
-SCENARIOS = ("worker", "throughput", "noisy_neighbor", "snapshot", "idle")
+SCENARIOS = ("worker", "returning", "connected", "noisy_neighbor", "snapshot", "idle")
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
 CPU_PARTS = ("client", "web", "database")
@@ -50,7 +49,9 @@ def build_files(results: Results) -> dict[Path, str]:
         "conditions": format_conditions(results),
         "summary": format_summary(worker),
         "worker": format_worker(worker),
-        "throughput": format_throughput(results["throughput"]["results"]),
+        "latency": format_latency(worker),
+        "returning": format_returning(results["returning"]["results"]),
+        "connected": format_connected(results["connected"]["results"]),
         "noisy_neighbor": format_noisy_neighbor(results["noisy_neighbor"]["results"]),
         "snapshot": format_snapshot(results["snapshot"]["results"]),
         "idle": format_idle(results["idle"]["results"]),
@@ -103,44 +104,53 @@ def format_summary(worker: Result) -> str:
 
 
 def format_worker(results: Result) -> str:
-    """Format the drain rates and the latencies of the workers."""
+    """Format the rates of the workers and their publishers."""
     table = _format_table(
-        ["Worker", "Events per second", "CPU µs per event", "Idle latency", "Steady latency"],
+        ["System", "Handled per second", "CPU µs per handled event", "Published per second"],
         [
-            [
-                row["system"],
-                _format_rate(row),
-                _format_cpu(row),
-                f"{row['idle_ms']:.1f} ms",
-                f"{row['steady_ms']:.1f} ms",
-            ]
+            [row["system"], _format_rate(row), _format_cpu(row), f"{row['publish_rate']:,}"]
             for row in results["rows"]
         ],
     )
     return _join_blocks(table, _format_notes(results["notes"]))
 
 
-def format_throughput(results: Result) -> str:
-    """Format a table of rates for each phase."""
-    cells = {(row["system"], row["phase"], row["batch"]): row for row in results["rows"]}
-    systems = [name for name in results["settings"] if any(key[0] == name for key in cells)]
-    batches = sorted({batch for _, _, batch in cells})
+def format_latency(worker: Result) -> str:
+    """Format the latencies of the workers, beside that of bare Flask on the same database."""
+    keys = ("steady_ms", "idle_ms", "floor_ms")
+    return _format_table(
+        ["System", "Steady flow", "Idle worker", "Idle worker, bare Flask"],
+        [
+            [row["system"], *(f"{row[key]:.1f} ms" if row[key] else "-" for key in keys)]
+            for row in worker["rows"]
+        ],
+    )
 
-    def format_phase(phase: str) -> str:
-        header = [PHASES[phase].capitalize(), *(f"Batches of {batch}" for batch in batches)]
-        rows = []
-        for system in systems:
-            found = (cells.get((system, phase, batch)) for batch in batches)
-            rows.append([system, *(_format_rate(row) if row else "-" for row in found)])
-        return _format_table(header, rows)
 
-    notes = results["notes"] + [
-        f"{row['system']}, batches of {row['batch']}: a queue ran empty in {row['ran_empty']} of"
-        f" {len(row['rates'])} rounds, so that client stopped early"
-        for row in results["rows"]
-        if row["ran_empty"]
-    ]
-    return _join_blocks(*map(format_phase, PHASES), _format_notes(notes))
+def format_returning(results: Result) -> str:
+    """Format the times until a returning agent has its first and its last event."""
+    return _format_systems(
+        results,
+        {
+            f"{results['events']:,} waiting events": "{system}",
+            "First event": "{first_ms:,.0f} ms",
+            "Last event": "{last_seconds:,.1f} s",
+        },
+    )
+
+
+def format_connected(results: Result) -> str:
+    """Format what idle agents cost the server and its database together."""
+    return _format_systems(
+        results,
+        {
+            f"{results['agents']:,} idle agents": "{system}",
+            "Memory without them": "{empty_memory_mib:,} MiB",
+            "Memory": "{memory_mib:,} MiB",
+            "CPU": "{cpu_cores:.1%}",
+            "Time to wake one": "{wake_ms:.1f} ms",
+        },
+    )
 
 
 def format_noisy_neighbor(results: Sequence[Result]) -> str:
@@ -171,7 +181,6 @@ def format_snapshot(results: Sequence[Result]) -> str:
 def format_idle(results: Sequence[Result]) -> str:
     """Format what a small server and its database need together, with a column per database."""
     states = {
-        "no_clients": "CPU, no clients",
         "one_worker": "CPU, one connected worker",
         "six_events": "CPU, six events a minute",
     }
@@ -249,6 +258,12 @@ def draw_chart(worker: Result) -> str:
         + "".join(f"  {element}\n" for element in elements)
         + "</svg>\n"
     )
+
+
+def _format_systems(results: Result, columns: Mapping[str, str]) -> str:
+    """Format a row for each system, and the notes. `columns` maps headings to templates."""
+    rows = [[cell.format_map(row) for cell in columns.values()] for row in results["rows"]]
+    return _join_blocks(_format_table(list(columns), rows), _format_notes(results["notes"]))
 
 
 def _format_rate(row: Result) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import itertools
-import secrets
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -34,18 +33,6 @@ class Publisher(Protocol):
     def publish(self, bodies: Sequence[bytes]) -> None: ...
 
     def close(self) -> None: ...
-
-
-class Client(Publisher, Protocol):
-    """A connection that can also consume events."""
-
-    def claim(self, limit: int) -> Sequence[Any]:
-        """Claim up to `limit` events, in the form that `ack` and `payloads` accept."""
-
-    def ack(self, claimed: Sequence[Any]) -> None: ...
-
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        """Return each claimed event's payload, as JSON bytes or as a parsed dict."""
 
 
 @dataclass(frozen=True)
@@ -91,8 +78,8 @@ class HTTPClient:
     """Uses the HTTP API, with one request for each operation."""
 
     def __init__(self, port: int, agent: Agent) -> None:
-        self._connection = HTTPConnection(port)
-        self._agent, self._agent_id = agent, agent.id
+        self._port, self._connection = port, HTTPConnection(port)
+        self.agent, self._agent_id = agent, agent.id
         self._signer: Signer | None = None
 
     def publish(self, bodies: Sequence[bytes]) -> None:
@@ -105,30 +92,36 @@ class HTTPClient:
             }
             for body in bodies
         ]
-        created = self._post("/api/v1/events", {"events": events}, self._agent.producer_token)
+        created = self._post("/api/v1/events", {"events": events}, self.agent.producer_token)
         if len(created["events"]) != len(bodies):
             raise RuntimeError("Some events were not published.")
 
+    def create_signing_key(self) -> None:
+        """Sign all further claims and acks, as the SDK workers do."""
+        key = self._post_as_agent("signing-keys", {})
+        self._signer = Signer(key["key_id"], key["secret"], f"127.0.0.1:{self._port}")
+
     def claim(self, limit: int) -> Sequence[Any]:
-        return self._claim({"limit": limit})["events"]
+        body = {"lease_seconds": 60, "consumer": "bench", "limit": limit}
+        return self._post_as_agent("inbox/claim", body)["events"]
+
+    def claim_exactly(self, count: int) -> Sequence[Any]:
+        """Claim events that are known to wait. Raises RuntimeError if any are missing."""
+        claimed = self.claim(count)
+        if len(claimed) != count:
+            raise RuntimeError(f"A claim returned {len(claimed)} of {count} waiting events.")
+        return claimed
 
     def ack(self, claimed: Sequence[Any]) -> None:
         response = self._post_as_agent("inbox/settle", {"ack": _build_acks(claimed)})
         _check_acks(response, len(claimed))
 
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        return [event["payload"] for event in claimed]
-
     def close(self) -> None:
         self._connection.close()
 
-    def _claim(self, fields: dict[str, Any]) -> Any:
-        body = {"lease_seconds": 60, "consumer": "bench", **fields}
-        return self._post_as_agent("inbox/claim", body)
-
     def _post_as_agent(self, path: str, body: dict[str, Any]) -> Any:
         path = f"/api/v1/agents/{self._agent_id}/{path}"
-        return self._post(path, body, self._agent.token, self._signer)
+        return self._post(path, body, self.agent.token, self._signer)
 
     def _post(
         self, path: str, body: dict[str, Any], token: str, signer: Signer | None = None
@@ -138,33 +131,6 @@ class HTTPClient:
         if signer:
             headers |= signer.fields("POST", path, content)
         return orjson.loads(self._connection.fetch("POST", path, content, headers))
-
-
-class SettleAndClaimClient(HTTPClient):
-    """Signs its claims, and sends its acks inside the next claim, as the SDK workers do."""
-
-    def __init__(self, port: int, agent: Agent) -> None:
-        super().__init__(port, agent)
-        self._finished: Sequence[Any] = ()
-        key = self._post_as_agent("signing-keys", {})
-        self._signer = Signer(key["key_id"], key["secret"], f"127.0.0.1:{port}")
-
-    def claim(self, limit: int) -> Sequence[Any]:
-        finished, self._finished = self._finished, ()
-        fields: dict[str, Any] = {"limit": limit, "claim_id": secrets.token_hex(16)}
-        if finished:
-            fields["ack"] = _build_acks(finished)
-        response = self._claim(fields)
-        _check_acks(response, len(finished))
-        return response["events"]
-
-    def ack(self, claimed: Sequence[Any]) -> None:
-        self._finished = claimed
-
-    def close(self) -> None:
-        if self._finished:
-            super().ack(self._finished)
-        super().close()
 
 
 def _build_acks(claimed: Sequence[Any]) -> list[dict[str, Any]]:
@@ -177,9 +143,15 @@ def _check_acks(response: Mapping[str, Any], count: int) -> None:
         raise RuntimeError(f"An ack was rejected: {results[:2]}")
 
 
-def complete_events(client: Client, count: int) -> None:
-    """Publish, claim and acknowledge `count` events, in batches."""
+def generate_batches(count: int, size: int = 100) -> Iterator[list[bytes]]:
+    """Yield the payloads whose ids are below `count`, in batches."""
     payloads = itertools.islice(generate_payloads(0), count)
-    while bodies := list(itertools.islice(payloads, 100)):
+    while bodies := list(itertools.islice(payloads, size)):
+        yield bodies
+
+
+def complete_events(client: HTTPClient, count: int) -> None:
+    """Publish, claim and acknowledge `count` events, in batches."""
+    for bodies in generate_batches(count):
         client.publish(bodies)
-        client.ack(client.claim(len(bodies)))
+        client.ack(client.claim_exactly(len(bodies)))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median
 from typing import Any, Protocol
 
-from bench.harness.scenario import Result
+from bench.harness.scenario import Result, Target
 from bench.peers.base import Peer
 
 
@@ -27,20 +27,16 @@ class Comparison:
     Args:
         peers: The systems that started.
         skipped: The reason for each system that did not start.
-        before_trial: Waits for a quiet machine.
 
     """
 
-    def __init__(
-        self, peers: Sequence[Peer], skipped: Mapping[str, str], before_trial: Callable[[], None]
-    ) -> None:
-        self.peers, self._before_trial = peers, before_trial
+    def __init__(self, peers: Sequence[Peer], skipped: Mapping[str, str]) -> None:
+        self.peers = peers
         self.failures = [f"{name} did not start: {reason}" for name, reason in skipped.items()]
 
     def run_round(self, number: int, trial: Callable[[Peer], Any]) -> Iterator[tuple[Peer, Any]]:
         """Run a trial on each peer. Odd rounds run in reverse order."""
         for peer in reversed(self.peers) if number % 2 else self.peers:
-            self._before_trial()
             try:
                 result = trial(peer)
             except Exception as error:  # noqa: BLE001 - reported as a missed target
@@ -50,6 +46,9 @@ class Comparison:
             else:
                 print(".", end="", flush=True)
                 yield peer, result
+
+    def check(self, scenario: str) -> Target:
+        return Target(f"{scenario}: failed trials and missing peers", len(self.failures), 0)
 
     def describe(self) -> Result:
         """Return the settings of all systems, and notes on anything that went wrong."""

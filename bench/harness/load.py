@@ -13,11 +13,10 @@ from multiprocessing.connection import Connection
 from threading import Barrier
 from typing import Any, NamedTuple
 
-import orjson
-
-from bench.harness.clients import Client, generate_payloads
+from bench.harness.clients import HTTPClient, generate_payloads
 from bench.harness.scenario import percentile
 from bench.harness.system import CPUMeter
+from testkit.processes import die_with_parent
 
 CLIENTS = 16
 PHASES = {"publish": "publish", "consume": "claim + ack"}
@@ -27,18 +26,19 @@ MAX_REFILL_SECONDS = 20.0
 BARRIER_TIMEOUT_SECONDS = 60.0
 RESULT_TIMEOUT_SECONDS = 240.0
 
-ClientFactory = Callable[[int], Client]
+ClientFactory = Callable[[int], HTTPClient]
 """Opens the client with the given index. It is called in that client's process."""
 
 _fork = multiprocessing.get_context("fork")
 
 
-class _Processes:
+class Processes:
     """Forked processes that each run `target(index, barrier, pipe)` and reply on the pipe."""
 
     def __init__(self, target: Callable[[int, Barrier, Connection], None], count: int) -> None:
         self.pipes: list[Connection] = []
         self._processes = []
+        self._tie_to_parent = die_with_parent()
         self._barrier = _fork.Barrier(count)
         for index in range(count):
             parent_end, child_end = _fork.Pipe()
@@ -64,6 +64,7 @@ class _Processes:
             pipe.close()
 
     def _main(self, target: Callable[..., None], index: int, pipe: Connection) -> None:
+        self._tie_to_parent()
         try:
             target(index, self._barrier, pipe)
         except Exception:  # noqa: BLE001 - the parent process raises it
@@ -106,20 +107,11 @@ class Phase:
         return {name: 1e6 * seconds / self.events for name, seconds in self.cpu_seconds.items()}
 
 
-@dataclass(frozen=True)
-class Trial:
-    """The result of `run_trial`.
-
-    Attributes:
-        ran_empty: Whether an inbox became empty before the consume phase ended.
-        duplicates: The number of duplicate deliveries.
-
-    """
+class Trial(NamedTuple):
+    """The result of `run_trial`."""
 
     publish: Phase
     consume: Phase
-    ran_empty: bool
-    duplicates: int
 
 
 class _ClientPhase(NamedTuple):
@@ -127,7 +119,6 @@ class _ClientPhase(NamedTuple):
     end: float
     events: int
     latencies: list[float]
-    ran_empty: bool
     cpu_seconds: dict[str, float]
 
 
@@ -137,7 +128,6 @@ def run_trial(
     batch: int,
     seconds: float,
     server_pids: Mapping[str, Sequence[int]],
-    before_consume: Callable[[], None] = lambda: None,
 ) -> Trial:
     """Have CLIENTS processes publish for `seconds`, then claim and ack for `seconds`.
 
@@ -146,7 +136,9 @@ def run_trial(
         batch: Events per operation.
         seconds: The length of each phase.
         server_pids: The processes of each kind of server, whose CPU time is measured.
-        before_consume: Called after events were published, before they are consumed.
+
+    Raises:
+        RuntimeError: A request was rejected, or an event was delivered twice.
 
     """
 
@@ -164,22 +156,14 @@ def run_trial(
             claimed = client.claim(batch)
             if claimed:
                 client.ack(claimed)
-                for payload in client.payloads(claimed):
-                    parsed = payload if isinstance(payload, dict) else orjson.loads(payload)
-                    seen_ids.append(parsed["id"])
+                seen_ids.extend(event["payload"]["id"] for event in claimed)
             return len(claimed)
-
-        def prepare_to_consume() -> None:
-            sync()
-            if index == 0:
-                before_consume()
-            sync()
 
         sync()
         backlog = _run_phase(publish, WARMUP_SECONDS, {}).events
         sync()
         publish_phase = _run_phase(publish, seconds, pids)
-        prepare_to_consume()
+        sync()
         warmup = _run_phase(consume, WARMUP_SECONDS, {})
         backlog += publish_phase.events - warmup.events
         sync()
@@ -190,20 +174,21 @@ def run_trial(
         deadline = time.monotonic() + MAX_REFILL_SECONDS
         while backlog < needed and time.monotonic() < deadline:
             backlog += publish(100)
-        prepare_to_consume()
+        sync()
         consume_phase = _run_phase(consume, seconds, pids)
         sync()
         client.close()
         pipe.send((publish_phase, consume_phase, seen_ids))
 
-    processes = _Processes(client_main, CLIENTS)
+    processes = Processes(client_main, CLIENTS)
     try:
         publishes, consumes, id_lists = zip(*processes.collect(), strict=True)
     finally:
         processes.stop(grace_seconds=5)
     ids = [payload_id for id_list in id_lists for payload_id in id_list]
-    ran_empty = any(phase.ran_empty for phase in consumes)
-    return Trial(_combine(publishes), _combine(consumes), ran_empty, len(ids) - len(set(ids)))
+    if duplicates := len(ids) - len(set(ids)):
+        raise RuntimeError(f"{duplicates} events were delivered twice.")
+    return Trial(_combine(publishes), _combine(consumes))
 
 
 def _run_phase(
@@ -211,19 +196,18 @@ def _run_phase(
 ) -> _ClientPhase:
     """Repeat an operation in a closed loop. One that handles no events ends it and is not timed."""
     latencies: list[float] = []
-    events, ran_empty = 0, False
+    events = 0
     servers, own_cpu = CPUMeter(pids), time.process_time()
     start = now = time.monotonic()
     while now < start + seconds:
         count = operation()
         if not count:
-            ran_empty = True
             break
         previous, now = now, time.monotonic()
         events += count
         latencies.append(now - previous)
     cpu = {"client": time.process_time() - own_cpu, **servers.read()}
-    return _ClientPhase(start, now, events, latencies, ran_empty, cpu)
+    return _ClientPhase(start, now, events, latencies, cpu)
 
 
 def _combine(phases: Sequence[_ClientPhase]) -> Phase:
@@ -240,7 +224,7 @@ def _combine(phases: Sequence[_ClientPhase]) -> Phase:
 
 def run_in_process(work: Callable[[], Any]) -> Any:
     """Call a function in a forked process, and return its result, which must not be a string."""
-    processes = _Processes(lambda _index, _barrier, pipe: pipe.send(work()), 1)
+    processes = Processes(lambda _index, _barrier, pipe: pipe.send(work()), 1)
     try:
         return processes.collect()[0]
     finally:

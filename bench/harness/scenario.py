@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -54,11 +54,12 @@ class Outcome(NamedTuple):
 
 @dataclass(frozen=True)
 class Context:
-    """A scenario's input: running databases, a temporary folder and the CLI options."""
+    """A scenario's input: running databases, a temporary folder, the CLI options and peer names."""
 
     backends: list[Backend]
     folder: Path
     args: argparse.Namespace
+    peers: Sequence[str] = ()
 
     def size(self, full: Any, *, short: Any) -> Any:
         """Return `short` if the run has the --short option, and `full` otherwise."""

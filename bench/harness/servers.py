@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
 
+from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
 from bench.harness.clients import PROJECT, Agent, HTTPConnection
 from bench.harness.databases import Backend
 from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.enrollment import EnrolledClient, add_client_secret
+from restante.accounts.grants import add_grants, get_grants
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.ids import Prefix, encode_id
+from restante.ids import new_id, new_ids
+from restante.models.accounts import Client
+from restante.models.inbox import Inbox
+from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.connection_budget import DEFAULT_WORKERS
@@ -38,6 +44,8 @@ class RestanteServer:
         settings = {"RESTANTE_INSTANCE": str(self.folder / "instance")}
         RestanteCommand(self.url, settings=settings).upgrade()
         self.database = Database(make_engine(self.url, slots=2))
+        # A forked process must open its own connections.
+        os.register_at_fork(before=self.database.engine.dispose)
         self.served = UnforkedServer(
             self.url,
             log=self.folder / "restante.log",
@@ -46,23 +54,20 @@ class RestanteServer:
         )
         self.served.wait_until_ready()
         self.port = self.served.port
-        self._agent_count = 0
         self.tenant_id, self.producer = self.database.run(
             lambda session: _create_tenant(session, require_signatures=require_signatures)
         )
 
     def create_agents(self, count: int) -> list[Agent]:
         """Create agents with empty inboxes. Their access tokens are valid for ten minutes."""
-        names = [f"agent-{self._agent_count + n}" for n in range(count)]
-        self._agent_count += count
-        agents = self.database.run(
-            lambda s: [create_agent(s, self.tenant_id, name=n, grants=AGENT_SCOPES) for n in names]
+        agents = self.database.run(lambda session: _insert_agents(session, self.tenant_id, count))
+        producer_token = self.fetch_token(
+            self.producer.public_id, self.producer.client_secret, PRODUCER_SCOPES
         )
-        producer_token = self.fetch_token(Prefix.SERVICE, self.producer, PRODUCER_SCOPES)
         return [
             Agent(
                 agent.id,
-                self.fetch_token(Prefix.AGENT, agent, AGENT_SCOPES),
+                self.fetch_token(agent.public_id, agent.client_secret, AGENT_SCOPES),
                 producer_token,
                 agent.client_secret,
             )
@@ -80,9 +85,9 @@ class RestanteServer:
         self.database.engine.dispose()
         self.served.kill()
 
-    def fetch_token(self, prefix: Prefix, client: EnrolledClient, scopes: tuple[str, ...]) -> str:
+    def fetch_token(self, client_id: str, secret: str, scopes: tuple[str, ...]) -> str:
         """Return an access token for a client of any tenant."""
-        credentials = f"{encode_id(prefix, client.id)}:{client.client_secret}"
+        credentials = f"{client_id}:{secret}"
         form = urlencode({"grant_type": "client_credentials", "scope": " ".join(scopes)})
         headers = {
             "Content-Type": "application/x-www-form-urlencoded",
@@ -98,3 +103,22 @@ def _create_tenant(session: Session, *, require_signatures: bool) -> tuple[bytes
     create_project(session, tenant.id, PROJECT)
     scopes = list(PRODUCER_SCOPES)
     return tenant.id, create_service(session, tenant.id, name="producer", scopes=scopes)
+
+
+def _insert_agents(session: Session, tenant_id: bytes, count: int) -> list[EnrolledClient]:
+    """Create one agent, and insert the others in bulk, without checks and audit entries."""
+    first = create_agent(session, tenant_id, name=f"agent-{new_id().hex()}", grants=AGENT_SCOPES)
+    agents, grants, now = [first], get_grants(session, first.id), database_now(session)
+    if ids := new_ids(count - 1):
+        session.execute(
+            insert(Client).values(tenant_id=tenant_id, kind=first.kind, created_at=now),
+            [{"principal_id": each, "name": f"agent-{each.hex()}"} for each in ids],
+        )
+        session.execute(
+            insert(Inbox).values(tenant_id=tenant_id, changed_at=now),
+            [{"recipient_id": each, "epoch": new_id()} for each in ids],
+        )
+    for each in ids:
+        add_grants(session, each, grants)
+        agents.append(EnrolledClient(each, first.kind, add_client_secret(session, each)[1]))
+    return agents

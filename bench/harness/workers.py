@@ -72,8 +72,17 @@ def start_worker(queue: WorkerQueue, log: HandlerLog, log_file: Path) -> Iterato
         process.join()
 
 
-def wait_until(condition: Callable[[], object], description: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def check_drained(queue: WorkerQueue, log: HandlerLog) -> None:
+    """Raise RuntimeError unless each event was handled exactly once, and stays acknowledged."""
+    log.check_exactly_once()
+    if unacked := queue.count_unacked():
+        raise RuntimeError(f"{unacked} events returned to the queue, or have no ack.")
+
+
+def wait_until(
+    condition: Callable[[], object], description: str, timeout_seconds: float = TIMEOUT_SECONDS
+) -> None:
+    deadline = time.monotonic() + timeout_seconds
     while not condition():
         if time.monotonic() > deadline:
             raise RuntimeError(f"Timed out waiting for {description}.")

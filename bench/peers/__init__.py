@@ -36,7 +36,7 @@ def start_systems(context: Context, stack: ExitStack) -> tuple[list[Peer], dict[
     for backend in context.backends:
         app = RestanteServer(backend, context.folder, require_signatures=True)
         systems.append(RestantePeer(stack.enter_context(closing(app))))
-    peers, skipped = start_peers(context.args.peers, context.folder, stack)
+    peers, skipped = start_peers(context.peers, context.folder, stack)
     return systems + peers, skipped
 
 

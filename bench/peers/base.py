@@ -5,14 +5,15 @@ from __future__ import annotations
 import itertools
 import secrets
 import socket
+import time
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import wraps
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
-from bench.harness.clients import Publisher
-from bench.harness.load import ClientFactory
+from bench.harness.clients import Publisher, generate_batches
+from bench.harness.load import run_in_process
 from testkit.processes import Process
 from testkit.unavailable import Unavailable
 from testkit.waiting import wait_until
@@ -29,7 +30,7 @@ Handler = Callable[[dict[str, Any]], None]
 
 
 class WorkerQueue(NamedTuple):
-    """An empty queue for one trial of the worker scenario.
+    """An empty queue for one worker.
 
     Attributes:
         open_publisher: Connects to the queue. It is called in the publisher's process.
@@ -41,6 +42,28 @@ class WorkerQueue(NamedTuple):
     open_publisher: Callable[[], Publisher]
     run_worker: Callable[[Handler], object]
     count_unacked: Callable[[], int]
+
+    def fill(self, count: int) -> float:
+        """Publish events in batches of 100, and return the seconds that this took."""
+
+        def publish() -> float:
+            with closing(self.open_publisher()) as publisher:
+                start = time.monotonic()
+                for bodies in generate_batches(count):
+                    publisher.publish(bodies)
+                return time.monotonic() - start
+
+        return run_in_process(publish)
+
+
+class IdleAgents(Protocol):
+    """Agents that each have an empty queue, and a connection on which they wait for events."""
+
+    def idle(self) -> None:
+        """Wait briefly, and send any requests that keep the agents connected."""
+
+    def count_connected(self) -> int:
+        """Count the agents that the server is still serving."""
 
 
 class Peer:
@@ -60,12 +83,18 @@ class Peer:
     settings = ""
     process: Process
 
-    def prepare(self) -> ClientFactory:
-        """Create an empty queue for each client of a trial."""
-        raise NotImplementedError
-
     def prepare_worker(self) -> WorkerQueue:
         """Create an empty queue for one worker."""
+        raise NotImplementedError
+
+    def prepare_backlog(self, count: int) -> WorkerQueue:
+        """Create a queue with the events that arrived while its worker was offline."""
+        queue = self.prepare_worker()
+        queue.fill(count)
+        return queue
+
+    def connect_idle_agents(self, count: int) -> IdleAgents:
+        """Create and connect agents. This is called in the process that holds the connections."""
         raise NotImplementedError
 
     def server_pids(self) -> dict[str, list[int]]:
@@ -108,10 +137,9 @@ class Workspace:
         return process
 
 
-def new_queue_names(count: int) -> list[str]:
-    """Return queue names that no earlier trial has used."""
-    trial = next(_trial_numbers)
-    return [f"bench_{trial}_{index}" for index in range(count)]
+def new_queue_name() -> str:
+    """Return a queue name that no earlier trial has used."""
+    return f"bench_{next(_trial_numbers)}"
 
 
 def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:

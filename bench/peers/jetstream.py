@@ -1,21 +1,21 @@
-"""NATS JetStream, through nats-py: a work-queue stream and a durable pull consumer per client."""
+"""NATS JetStream, through nats-py: one work-queue stream, and a durable pull consumer per agent."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
 import urllib.request
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 import nats
 import orjson
 import uvloop
+from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, RetentionPolicy, StorageType
 
-from bench.harness.load import CLIENTS, ClientFactory
 from bench.peers.base import (
     PASSWORD,
     PREFETCH,
@@ -25,16 +25,19 @@ from bench.peers.base import (
     WorkerQueue,
     Workspace,
     blocking,
-    new_queue_names,
+    new_queue_name,
 )
 from testkit import debian
 from testkit.ports import free_port
 
+STREAM = "agents"
 TIMEOUT_SECONDS = 20.0
+IDLE_FETCH_SECONDS, HEARTBEAT_SECONDS = 300.0, 30.0
+"""These match the intervals of an idle Restante worker."""
 
 
 class JetStream(Peer):
-    """Waits for every publish to be confirmed, and for the last ack of each batch."""
+    """Waits for every publish to be confirmed."""
 
     title = "NATS JetStream"
     libraries = ("nats-py",)
@@ -42,12 +45,38 @@ class JetStream(Peer):
     def __init__(self, workspace: Workspace) -> None:
         port = free_port()
         self.url = f"nats://{USER}:{PASSWORD}@127.0.0.1:{port}"
+        self._workspace, self._port = workspace, port
+        # By default, NATS confirms a publish up to two minutes before it syncs.
+        self._start(sync_interval="always")
+        asyncio.run(self._create_stream())
+
+    def prepare_worker(self) -> WorkerQueue:
+        name = asyncio.run(self._reset())
+        connect = partial(JetStreamClient, self.url, name)
+        return WorkerQueue(
+            connect, lambda handle: connect().work(handle), lambda: asyncio.run(self._count())
+        )
+
+    def prepare_backlog(self, count: int) -> WorkerQueue:
+        """Fill the queue without a sync for each message, which would take minutes."""
+        self.process.stop()
+        self._start(sync_interval="2m")
+        queue = super().prepare_backlog(count)
+        self.process.stop()
+        os.sync()
+        self._start(sync_interval="always")
+        return queue
+
+    def connect_idle_agents(self, count: int) -> IdleConsumers:
+        return IdleConsumers(self.url, count)
+
+    def _start(self, *, sync_interval: str) -> None:
+        workspace, port = self._workspace, self._port
         folder, monitor_port = workspace.subfolder("nats"), free_port()
-        # Without sync_interval, NATS confirms a publish up to two minutes before it syncs.
         (folder / "nats.conf").write_text(
             f'listen: "127.0.0.1:{port}"\nhttp: "127.0.0.1:{monitor_port}"\n'
             f'authorization {{ user: {USER}, password: "{PASSWORD}" }}\n'
-            f'jetstream {{ store_dir: "{folder}/data"\n sync_interval: always }}\n'
+            f'jetstream {{ store_dir: "{folder}/data"\n sync_interval: "{sync_interval}" }}\n'
         )
         # The version in Debian 12 does not support that setting.
         program = debian.command(debian.unpacked("nats", "nats-server", suite="sid"), "nats-server")
@@ -59,35 +88,66 @@ class JetStream(Peer):
         self.durable = status["jetstream"]["config"].get("sync_always", False)
         self.settings = f"nats-server {status['version']}"
 
-    def prepare(self) -> ClientFactory:
-        names = asyncio.run(self._reset(CLIENTS))
-        return lambda number: JetStreamClient(self.url, names[number])
-
-    def prepare_worker(self) -> WorkerQueue:
-        (name,) = asyncio.run(self._reset(1))
-        connect = partial(JetStreamClient, self.url, name)
-        return WorkerQueue(
-            connect, lambda handle: connect().work(handle), lambda: asyncio.run(self._count(name))
-        )
-
-    async def _count(self, name: str) -> int:
+    async def _create_stream(self) -> None:
         async with await nats.connect(self.url) as connection:
-            return (await connection.jetstream().stream_info(name)).state.messages
+            await connection.jetstream().add_stream(
+                name=STREAM,
+                subjects=[f"{STREAM}.*"],
+                storage=StorageType.FILE,
+                max_consumers=10_000,
+                retention=RetentionPolicy.WORK_QUEUE,
+            )
 
-    async def _reset(self, count: int) -> list[str]:
-        names = new_queue_names(count)
+    async def _count(self) -> int:
         async with await nats.connect(self.url) as connection:
             streams = connection.jetstream(timeout=TIMEOUT_SECONDS)
-            for old in await streams.streams_info():
-                await streams.delete_stream(old.config.name)
-            for name in names:
-                await streams.add_stream(
-                    name=name, storage=StorageType.FILE, retention=RetentionPolicy.WORK_QUEUE
-                )
-                await streams.add_consumer(
-                    name, durable_name=name, ack_policy=AckPolicy.EXPLICIT, ack_wait=60
-                )
-        return names
+            return (await streams.stream_info(STREAM)).state.messages
+
+    async def _reset(self) -> str:
+        """Delete any messages of a failed trial, and return the name of a new consumer."""
+        name, leftovers = new_queue_name(), await self._count()
+        async with await nats.connect(self.url) as connection:
+            streams = connection.jetstream(timeout=TIMEOUT_SECONDS)
+            if leftovers:
+                await streams.purge_stream(STREAM)
+            await _add_consumer(streams, name)
+        return name
+
+
+class IdleConsumers:
+    """Durable consumers that each wait in a fetch, on their own connection."""
+
+    def __init__(self, url: str, count: int) -> None:
+        self.loop = uvloop.new_event_loop()
+        self._fetches: dict[JetStreamContext.PullSubscription, asyncio.Task[None]] = {}
+        for number in range(count):
+            self._connect(url, f"idle_{number}")
+
+    @blocking
+    async def idle(self) -> None:
+        await asyncio.sleep(1)
+
+    @blocking
+    async def count_connected(self) -> int:
+        async def is_waiting(consumer: JetStreamContext.PullSubscription) -> bool:
+            return (await consumer.consumer_info()).num_waiting > 0
+
+        # A consumer may be between two fetches, so ask twice.
+        return sum([await is_waiting(each) or await is_waiting(each) for each in self._fetches])
+
+    @blocking
+    async def _connect(self, url: str, name: str) -> None:
+        connection = await nats.connect(url, allow_reconnect=False)
+        streams = connection.jetstream(timeout=TIMEOUT_SECONDS)
+        await _add_consumer(streams, name)
+        consumer = await streams.pull_subscribe_bind(name, STREAM)
+
+        async def fetch() -> None:
+            while True:
+                with suppress(TimeoutError):
+                    await consumer.fetch(timeout=IDLE_FETCH_SECONDS, heartbeat=HEARTBEAT_SECONDS)
+
+        self._fetches[consumer] = asyncio.create_task(fetch())
 
 
 class JetStreamClient:
@@ -101,25 +161,12 @@ class JetStreamClient:
     async def _connect(self) -> None:
         self.connection = await nats.connect(self.url)
         self.stream = self.connection.jetstream(timeout=TIMEOUT_SECONDS)
-        self.consumer = await self.stream.pull_subscribe_bind(self.name, self.name)
+        self.consumer = await self.stream.pull_subscribe_bind(self.name, STREAM)
 
     @blocking
     async def publish(self, bodies: Sequence[bytes]) -> None:
-        sent = [await self.stream.publish_async(self.name, body) for body in bodies]
+        sent = [await self.stream.publish_async(f"{STREAM}.{self.name}", body) for body in bodies]
         await asyncio.gather(*sent)
-
-    @blocking
-    async def claim(self, limit: int) -> Sequence[Any]:
-        try:
-            return await self.consumer.fetch(limit, timeout=2)
-        except nats.errors.TimeoutError:
-            return []
-
-    @blocking
-    async def ack(self, claimed: Sequence[Any]) -> None:
-        for message in claimed[:-1]:
-            await message.ack()
-        await claimed[-1].ack_sync(timeout=TIMEOUT_SECONDS)
 
     @blocking
     async def work(self, handle: Handler) -> None:
@@ -133,9 +180,16 @@ class JetStreamClient:
                     await message.ack()
                     pending = message.metadata.num_pending
 
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        return [message.data for message in claimed]
-
     @blocking
     async def close(self) -> None:
         await self.connection.close()
+
+
+async def _add_consumer(streams: JetStreamContext, name: str) -> None:
+    await streams.add_consumer(
+        STREAM,
+        durable_name=name,
+        filter_subject=f"{STREAM}.{name}",
+        ack_policy=AckPolicy.EXPLICIT,
+        ack_wait=60,
+    )

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import uuid
 from collections.abc import Sequence
-from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -15,17 +13,15 @@ import psycopg
 import uvloop
 from pgqueuer.adapters.drivers.asyncpg import AsyncpgDriver
 from pgqueuer.core.qm import QueueManager
-from pgqueuer.ports.repository import EntrypointExecutionParameter
 from pgqueuer.queries import Queries
 
-from bench.harness.load import CLIENTS, ClientFactory
 from bench.peers.base import (
     Handler,
     Peer,
     WorkerQueue,
     Workspace,
     blocking,
-    new_queue_names,
+    new_queue_name,
 )
 from testkit import postgres
 
@@ -34,7 +30,7 @@ TUNING = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")
 
 
 class PGQueuer(Peer):
-    """Uses one entrypoint per client. Only the worker scenario runs PGQueuer's `QueueManager`."""
+    """Runs PGQueuer's `QueueManager` with its default settings."""
 
     title = "PGQueuer"
     libraries = ("pgqueuer", "asyncpg")
@@ -52,12 +48,9 @@ class PGQueuer(Peer):
         await Queries(AsyncpgDriver(connection)).install()
         await connection.close()
 
-    def prepare(self) -> ClientFactory:
-        names = self._reset(CLIENTS)
-        return lambda number: PGQueuerClient(self.url, names[number])
-
     def prepare_worker(self) -> WorkerQueue:
-        (name,) = self._reset(1)
+        self._connection.execute("TRUNCATE pgqueuer, pgqueuer_log")
+        name = new_queue_name()
 
         async def work(handle: Handler) -> None:
             manager = QueueManager(Queries(AsyncpgDriver(await asyncpg.connect(self.url))))
@@ -78,10 +71,6 @@ class PGQueuer(Peer):
         """Analyze as autovacuum would. Otherwise the planner assumes that the table is empty."""
         self._connection.execute("ANALYZE pgqueuer")
 
-    def _reset(self, count: int) -> list[str]:
-        self._connection.execute("TRUNCATE pgqueuer, pgqueuer_log")
-        return new_queue_names(count)
-
     def _query(self, statement: str) -> Any:
         return self._connection.execute(statement).fetchone()[0]
 
@@ -89,7 +78,6 @@ class PGQueuer(Peer):
 class PGQueuerClient:
     def __init__(self, url: str, entrypoint: str) -> None:
         self.url, self.entrypoint = url, entrypoint
-        self.worker_id = uuid.uuid4()
         self.loop = uvloop.new_event_loop()
         asyncio.set_event_loop(self.loop)
         self._connect()
@@ -98,7 +86,6 @@ class PGQueuerClient:
     async def _connect(self) -> None:
         self.connection = await asyncpg.connect(self.url)
         self.queries = Queries(AsyncpgDriver(self.connection))
-        self.entrypoints = {self.entrypoint: EntrypointExecutionParameter(concurrency_limit=0)}
 
     @blocking
     async def publish(self, bodies: Sequence[bytes]) -> None:
@@ -106,23 +93,6 @@ class PGQueuerClient:
         created = await self.queries.enqueue([self.entrypoint] * count, list(bodies), [0] * count)
         if len(created) != count:
             raise RuntimeError("Some jobs were not published.")
-
-    @blocking
-    async def claim(self, limit: int) -> Sequence[Any]:
-        return await self.queries.dequeue(
-            batch_size=limit,
-            entrypoints=self.entrypoints,
-            queue_manager_id=self.worker_id,
-            global_concurrency_limit=None,
-            heartbeat_timeout=timedelta(seconds=60),
-        )
-
-    @blocking
-    async def ack(self, claimed: Sequence[Any]) -> None:
-        await self.queries.log_jobs([(job, "successful", None) for job in claimed])
-
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        return [job.payload for job in claimed]
 
     @blocking
     async def close(self) -> None:

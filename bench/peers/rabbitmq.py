@@ -5,20 +5,17 @@ The client is py-amqp, because pika's blocking channel cannot wait for a batch o
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import amqp
 import orjson
 
-from bench.harness.load import CLIENTS, ClientFactory
 from bench.peers.base import (
     PASSWORD,
     PREFETCH,
@@ -28,7 +25,7 @@ from bench.peers.base import (
     Peer,
     WorkerQueue,
     Workspace,
-    new_queue_names,
+    new_queue_name,
 )
 from testkit.ports import free_port
 from testkit.processes import Process
@@ -37,32 +34,32 @@ from testkit.waiting import wait_until
 
 SCRIPT = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
 """The wrapper script on PATH would switch to another user."""
-CLAIM_TIMEOUT_SECONDS = 1.0
 STOP_CHECK_SECONDS = 0.2
 
 
 class RabbitMQ(Peer):
-    """Uses one quorum queue per client, the type that RabbitMQ recommends for data safety."""
+    """Uses a quorum queue, the type that RabbitMQ recommends for data safety."""
 
     title = "RabbitMQ"
     libraries = ("amqp",)
 
     def __init__(self, workspace: Workspace) -> None:
-        # The client warns about each prefetched message when a channel closes.
-        logging.getLogger("amqp").setLevel(logging.ERROR)
         self.port = free_port()
-        self._names: list[str] = []
+        self._name = ""
         self.process = _start_rabbitmq(workspace, self.port)
         wait_until(self._is_ready, "RabbitMQ", timeout_seconds=START_TIMEOUT_SECONDS)
         with closing(_connect(self.port)) as connection:
             self.settings = f"rabbitmq-server {connection.server_properties['version']}"
 
-    def prepare(self) -> ClientFactory:
-        names = self._reset(CLIENTS)
-        return lambda number: RabbitMQClient(self.port, names[number])
-
     def prepare_worker(self) -> WorkerQueue:
-        (name,) = self._reset(1)
+        old, name = self._name, new_queue_name()
+        self._name = name
+        with closing(_connect(self.port)) as connection, connection.channel() as channel:
+            if old:
+                channel.queue_delete(old)
+            channel.queue_declare(
+                name, durable=True, auto_delete=False, arguments={"x-queue-type": "quorum"}
+            )
         connect = partial(RabbitMQClient, self.port, name)
 
         def count_unacked() -> int:
@@ -71,17 +68,6 @@ class RabbitMQ(Peer):
                 return channel.queue_declare(name, passive=True).message_count
 
         return WorkerQueue(connect, lambda handle: connect().work(handle), count_unacked)
-
-    def _reset(self, count: int) -> list[str]:
-        old, self._names = self._names, new_queue_names(count)
-        with closing(_connect(self.port)) as connection, connection.channel() as channel:
-            for name in old:
-                channel.queue_delete(name)
-            for name in self._names:
-                channel.queue_declare(
-                    name, durable=True, auto_delete=False, arguments={"x-queue-type": "quorum"}
-                )
-        return self._names
 
     def _is_ready(self) -> bool:
         if not self.process.is_running():
@@ -98,18 +84,12 @@ class RabbitMQClient:
 
     def __init__(self, port: int, name: str) -> None:
         self._connection, self._name = _connect(port), name
-        self._consumer: amqp.Channel | None = None
-        self._received: list[amqp.Message] = []
         self._last_tag, self._unconfirmed = 0, set()
         self._publisher = self._connection.channel()
         self._publisher.confirm_select()
         self._publisher.events["basic_ack"].add(self._confirm)
 
     def publish(self, bodies: Sequence[bytes]) -> None:
-        if self._consumer:  # It would receive a batch before the time for claims is measured.
-            self._consumer.close()
-            self._consumer = None
-            self._received.clear()
         for body in bodies:
             self._last_tag += 1
             self._unconfirmed.add(self._last_tag)
@@ -117,32 +97,18 @@ class RabbitMQClient:
         while self._unconfirmed:
             self._connection.drain_events()
 
-    def claim(self, limit: int) -> Sequence[Any]:
-        if not self._consumer:
-            self._consume(limit, self._received.append)
-        with suppress(TimeoutError):
-            while len(self._received) < limit:
-                self._connection.drain_events(CLAIM_TIMEOUT_SECONDS)
-        claimed = self._received.copy()
-        self._received.clear()
-        return claimed
-
-    def ack(self, claimed: Sequence[Any]) -> None:
-        self._consumer.basic_ack(claimed[-1].delivery_tag, multiple=True)
-
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        return [message.body for message in claimed]
-
     def work(self, handle: Handler) -> None:
         """Handle and acknowledge each message, until SIGTERM."""
 
         def on_message(message: amqp.Message) -> None:
             handle(orjson.loads(message.body))
-            self._consumer.basic_ack(message.delivery_tag)
+            consumer.basic_ack(message.delivery_tag)
 
         stopping = threading.Event()
         signal.signal(signal.SIGTERM, lambda *_: stopping.set())
-        self._consume(PREFETCH, on_message)
+        consumer = self._connection.channel()
+        consumer.basic_qos(0, PREFETCH, a_global=False)
+        consumer.basic_consume(self._name, callback=on_message)
         while not stopping.is_set():
             with suppress(TimeoutError):
                 self._connection.drain_events(STOP_CHECK_SECONDS)
@@ -150,11 +116,6 @@ class RabbitMQClient:
 
     def close(self) -> None:
         self._connection.close()
-
-    def _consume(self, prefetch: int, callback: Callable[[amqp.Message], None]) -> None:
-        self._consumer = self._connection.channel()
-        self._consumer.basic_qos(0, prefetch, a_global=False)
-        self._consumer.basic_consume(self._name, callback=callback)
 
     def _confirm(self, tag: int, multiple: int) -> None:
         self._unconfirmed -= {t for t in self._unconfirmed if t <= tag} if multiple else {tag}

@@ -2,24 +2,33 @@
 
 from __future__ import annotations
 
+import time
+from datetime import timedelta
 from functools import partial
+from unittest.mock import patch
 
 from sqlalchemy import func, select
 
 import restante_agent
-from bench.harness.clients import HTTPClient, SettleAndClaimClient
+from bench.harness.clients import PROJECT, Agent, HTTPClient, generate_batches
 from bench.harness.databases import NAMES, read_settings
-from bench.harness.load import CLIENTS, ClientFactory
 from bench.harness.servers import RestanteServer
 from bench.peers.base import Handler, Peer, WorkerQueue
+from bench.peers.restante_idle import IdleStreams
+from restante.inbox.publishing.library import producer_of
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.models.inbox import InboxEvent
+from restante.storage.clock import database_now
+from restante.storage.transaction import Database
 
 TITLES = {kind: f"Restante on {name}" for kind, name in NAMES.items()}
+BACKLOG_AGE = timedelta(weeks=1)
 
 
 class RestantePeer(Peer):
-    """Uses the HTTP API, with one inbox per client."""
+    """Uses the HTTP API, with one inbox per agent."""
 
     def __init__(self, app: RestanteServer) -> None:
         self.app = app
@@ -30,12 +39,41 @@ class RestantePeer(Peer):
                 settings["log_bin"] == "OFF" or settings["sync_binlog"] == "1"
             )
 
-    def prepare(self) -> ClientFactory:
-        agents = self.app.create_agents(CLIENTS)
-        return lambda index: SettleAndClaimClient(self.app.port, agents[index])
-
     def prepare_worker(self) -> WorkerQueue:
+        return self._build_queue(*self.app.create_agents(1))
+
+    def prepare_backlog(self, count: int) -> WorkerQueue:
+        """Publish through the engine, with the clocks of its timestamps and ids a week behind."""
         (agent,) = self.app.create_agents(1)
+        past = Database(self.app.database.engine, clock_offset=-BACKLOG_AGE)
+        producer = past.run(lambda session: producer_of(session, self.app.producer.public_id))
+        past_ns = time.time_ns() - int(BACKLOG_AGE.total_seconds()) * 10**9
+        with (
+            patch("time.time_ns", lambda: past_ns),
+            patch("restante.ids._generator._last", 0),  # Otherwise ids never go back in time.
+        ):
+            for first, *others in generate_batches(count, 1_000):
+                batch = Publication(
+                    recipients=(agent.raw_id,),
+                    project=PROJECT,
+                    type="bench",
+                    payload=first,
+                    extra_payloads=tuple(others),
+                )
+                past.run(partial(publish, producer=producer, publications=[batch]))
+        newest = select(func.max(InboxEvent.available_at)).filter_by(recipient_id=agent.raw_id)
+        age = self.app.database.run(lambda session: database_now(session) - session.scalar(newest))
+        if age < BACKLOG_AGE:
+            raise RuntimeError(f"The age of the backlog is only {age}.")
+        return self._build_queue(agent)
+
+    def connect_idle_agents(self, count: int) -> IdleStreams:
+        return IdleStreams(self.app, count)
+
+    def server_pids(self) -> dict[str, list[int]]:
+        return self.app.server_pids()
+
+    def _build_queue(self, agent: Agent) -> WorkerQueue:
         state_dir = self.app.folder / agent.id
 
         def run_worker(handle: Handler) -> None:
@@ -52,6 +90,3 @@ class RestantePeer(Peer):
                 return connection.scalar(select(func.count()).where(*unacked))
 
         return WorkerQueue(partial(HTTPClient, self.app.port, agent), run_worker, count_unacked)
-
-    def server_pids(self) -> dict[str, list[int]]:
-        return self.app.server_pids()

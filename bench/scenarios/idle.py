@@ -18,7 +18,7 @@ from bench.harness.databases import Backend
 from bench.harness.scenario import Context, Outcome, Result
 from bench.harness.servers import DATABASE, RestanteServer
 from bench.harness.system import CPUMeter, memory_mib
-from bench.harness.workers import IDLE_SECONDS, HandlerLog, start_worker, wait_until
+from bench.harness.workers import HandlerLog, check_drained, start_worker, wait_until
 from bench.peers.restante_http import RestantePeer
 from restante.models import metadata
 
@@ -56,6 +56,7 @@ class Installation:
         wait_until(lambda: self._log.called_at[number], "the worker to handle an event")
 
     def measure_size(self) -> Result:
+        check_drained(self._queue, self._log)
         memory = {name: round(memory_mib(*pids)) for name, pids in self.app.server_pids().items()}
         growth = _count_used_bytes(self.app) - self._empty_bytes
         return {"memory_mib": memory, "event_bytes": round(growth / self.result["events"])}
@@ -67,13 +68,10 @@ def run(context: Context) -> Outcome:
     warmup, *events = enumerate(islice(generate_payloads(0), 1 + count))
     with ExitStack() as stack:
         installations = [Installation(context, backend, stack) for backend in context.backends]
-        time.sleep(SETTLE_SECONDS)
-        with _record_cpu(installations, "no_clients"):
-            time.sleep(idle_seconds)
         for each in installations:
             each.start_worker(stack, 1 + count)
             each.deliver(*warmup)
-        time.sleep(IDLE_SECONDS)
+        time.sleep(SETTLE_SECONDS)
         with _record_cpu(installations, "one_worker"):
             time.sleep(idle_seconds)
         with _record_cpu(installations, "six_events"):

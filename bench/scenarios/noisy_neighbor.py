@@ -13,7 +13,7 @@ from typing import Any
 from bench import report
 from bench.harness.clients import Agent, HTTPClient, HTTPConnection, generate_payloads
 from bench.harness.databases import Backend
-from bench.harness.noise import Noise, RawRequest
+from bench.harness.noise import Noise, RawRequest, Statuses
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
 from bench.harness.system import peak_rss_kib
@@ -54,6 +54,18 @@ def check(result: Result) -> Iterator[Target]:
     )
 
 
+def check_flood(statuses: Statuses) -> None:
+    """Raise RuntimeError if a flood did not reach the code that it is meant to load."""
+    if not _count_served(statuses.values()):
+        raise RuntimeError("The server answered no request of the flood.")
+    for kind, counts in statuses.items():
+        wrong = {"404", "405"} if kind in STRANGER_KINDS else {"401", "403", "404", "405"}
+        if kind in ORDINARY_KINDS:
+            wrong |= {"400", "422"}
+        if wrong & counts.keys():
+            raise RuntimeError(f"The server rejected the flood's {kind} requests: {dict(counts)}")
+
+
 def _measure(context: Context, backend: Backend) -> Result:
     seconds = context.size(10, short=3)
     raise_open_file_limit(2 * (CONNECTIONS + HELD_POLLS))
@@ -70,6 +82,7 @@ def _measure(context: Context, backend: Backend) -> Result:
                 # The start of the flood counts too, because a real one comes without a warning.
                 results[name] = _probe(app.port, agents, _stop_after(seconds))
                 statuses = noise.take_statuses()
+            check_flood(statuses)
             results[name]["noise_per_second"] = _count_served(statuses.values()) / seconds
             results[name]["noise_statuses"] = {k: dict(v) for k, v in sorted(statuses.items())}
         peak_kib = max(map(peak_rss_kib, app.worker_pids()))
@@ -138,7 +151,7 @@ def _probe(port: int, agents: Sequence[Agent], is_done: Callable[[], bool]) -> R
         start = time.monotonic()
         try:
             timed(client.publish, [next(payloads)])
-            timed(client.ack, timed(client.claim, 1))
+            timed(client.ack, timed(client.claim_exactly, 1))
         except (RuntimeError, OSError, HTTPException):
             errors += 1
             client.close()

@@ -55,9 +55,11 @@ class NoisyTenant:
         self._port = app.port
         service, agents = app.database.run(_create_tenant)
         self._ids = [encode_id(Prefix.AGENT, agent.id) for agent in agents]
-        self._service = _bearer(app.fetch_token(Prefix.SERVICE, service, SERVICE_SCOPES))
+        self._service = _bearer(
+            app.fetch_token(service.public_id, service.client_secret, SERVICE_SCOPES)
+        )
         *self._senders, self._reader, self._poller = (
-            _bearer(app.fetch_token(Prefix.AGENT, agent, AGENT_SCOPES))
+            _bearer(app.fetch_token(agent.public_id, agent.client_secret, AGENT_SCOPES))
             for agent in agents[: SENDERS + 2]
         )
         self._reader_id, self._poller_id, *self._others = self._ids[SENDERS:]

@@ -50,7 +50,7 @@ def _time_requests(client: HTTPClient) -> dict[str, float]:
         start = time.perf_counter()
         client.publish(bodies)
         published_at = time.perf_counter()
-        claimed = client.claim(BATCH)
+        claimed = client.claim_exactly(BATCH)
         claimed_at = time.perf_counter()
         client.ack(claimed)
         seconds["ack"].append(time.perf_counter() - claimed_at)

@@ -2,35 +2,25 @@
 
 from __future__ import annotations
 
-import random
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
-from itertools import islice
+from contextlib import ExitStack
 from statistics import median
 from typing import NamedTuple
 
 from bench import report
-from bench.harness.clients import Publisher, generate_payloads
 from bench.harness.comparison import Comparison, summarize
-from bench.harness.load import run_in_process
+from bench.harness.latency import Bursts, measure_latency, summarize_latency
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.system import CPUMeter
-from bench.harness.workers import IDLE_SECONDS, HandlerLog, start_worker, wait_until
+from bench.harness.workers import HandlerLog, check_drained, start_worker, wait_until
 from bench.peers import start_systems
-from bench.peers.base import Peer, WorkerQueue
+from bench.peers.bare_flask import start_bare_flask
+from bench.peers.base import Peer, Workspace
 from bench.peers.restante_http import TITLES
 
 FIRST_BACKLOG, MAX_BACKLOG = 500, 90_000
-BURST = 4
-"""The first event of a burst finds the worker idle, and the others make a steady flow."""
-BURSTS_PER_ROUND = 4
-PAUSE_SECONDS = (0.03, 0.07)
-"""The range of the random pause between two events of a burst."""
-
-Bursts = list[list[float]]
-"""For each event of each burst, the seconds from the start of its publish to its handler."""
 
 
 class WorkerTrial(NamedTuple):
@@ -38,10 +28,11 @@ class WorkerTrial(NamedTuple):
 
     rate: float
     cpu_us: dict[str, float]
+    publish_rate: float
 
 
 def run(context: Context) -> Outcome:
-    seconds, trials = 2 * context.args.seconds, defaultdict(list)
+    seconds, trials = context.args.seconds, defaultdict(list)
     rates: dict[Peer, float] = {}
 
     def measure(peer: Peer) -> WorkerTrial:
@@ -55,16 +46,18 @@ def run(context: Context) -> Outcome:
 
     with ExitStack() as stack:
         peers, skipped = start_systems(context, stack)
-        # A trial waits for an idle CPU itself, after it has published the backlog.
-        comparison = Comparison(peers, skipped, before_trial=lambda: None)
+        comparison = Comparison(peers, skipped)
         for number in range(context.args.rounds):
             for peer, trial in comparison.run_round(number, measure):
                 trials[peer.title].append(trial)
-        bursts = measure_latency(context, [peer for peer in peers if peer.title in trials])
+        queues = {peer.title: peer.prepare_worker() for peer in peers if peer.title in trials}
+        workspace = Workspace(context.folder, stack)
+        for backend in context.backends:
+            queues[f"{TITLES[backend.kind]}, floor"] = start_bare_flask(workspace, backend)
+        bursts = measure_latency(context, queues)
     results = {**comparison.describe(), "rows": list(build_rows(trials, bursts))}
-    print("\n", report.format_worker(results), sep="\n")
-    failures = Target("worker: failed trials and missing peers", len(comparison.failures), 0)
-    return Outcome(results, [*check(results["rows"]), failures])
+    print("", report.format_worker(results), report.format_latency(results), sep="\n\n")
+    return Outcome(results, [*check(results["rows"]), comparison.check("worker")])
 
 
 def build_rows(
@@ -72,10 +65,14 @@ def build_rows(
 ) -> Iterator[Result]:
     """Yield each system's medians."""
     for system, own in trials.items():
-        idle = median(burst[0] for burst in bursts[system])
-        steady = median(seconds for burst in bursts[system] for seconds in burst[1:])
-        latencies = {"idle_ms": round(1000 * idle, 2), "steady_ms": round(1000 * steady, 2)}
-        yield {"system": system, **summarize(own), **latencies}
+        floor = bursts.get(f"{system}, floor")
+        yield {
+            "system": system,
+            **summarize(own),
+            "publish_rate": round(median(trial.publish_rate for trial in own)),
+            **summarize_latency(bursts[system]),
+            "floor_ms": summarize_latency(floor)["idle_ms"] if floor else None,
+        }
 
 
 def check(rows: Sequence[Result]) -> Iterator[Target]:
@@ -106,7 +103,7 @@ def run_trial(context: Context, peer: Peer, backlog: int) -> WorkerTrial:
     """
     queue = peer.prepare_worker()
     log = HandlerLog(backlog)
-    run_in_process(lambda: _publish_backlog(queue, backlog))
+    publish_rate = backlog / queue.fill(backlog)
     wait_until(lambda: queue.count_unacked() == backlog, "the backlog to be stored")
     peer.before_consume()
     context.wait_for_idle_cpu()
@@ -117,53 +114,5 @@ def run_trial(context: Context, peer: Peer, backlog: int) -> WorkerTrial:
         wait_until(lambda: not queue.count_unacked(), "the acks of the backlog")
         seconds = time.monotonic() - min(log.called_at[:backlog])
         cpu_us = {name: 1e6 * cpu / backlog for name, cpu in meter.read().items()}
-    log.check_exactly_once()
-    if unacked := queue.count_unacked():
-        raise RuntimeError(f"{unacked} events returned to the queue when the worker stopped.")
-    return WorkerTrial(backlog / seconds, cpu_us)
-
-
-def _publish_backlog(queue: WorkerQueue, count: int) -> None:
-    payloads = islice(generate_payloads(0), count)
-    with closing(queue.open_publisher()) as publisher:
-        while bodies := list(islice(payloads, 100)):
-            publisher.publish(bodies)
-
-
-def measure_latency(context: Context, peers: Sequence[Peer]) -> dict[str, Bursts]:
-    """Start a worker for each peer, and send them bursts of single events in turn."""
-    count = 1 + BURSTS_PER_ROUND * context.args.rounds  # The first burst is a warm-up.
-    queues = {peer.title: peer.prepare_worker() for peer in peers}
-    logs = {system: HandlerLog(count * BURST) for system in queues}
-
-    def send_bursts() -> dict[str, Bursts]:
-        events, bursts = enumerate(generate_payloads(0)), defaultdict(list)
-        idle_at = dict.fromkeys(queues, 0.0)
-        with ExitStack() as stack:
-            publishers = {
-                system: stack.enter_context(closing(queue.open_publisher()))
-                for system, queue in queues.items()
-            }
-            for _ in range(count):
-                burst = list(islice(events, BURST))
-                for system, publisher in publishers.items():
-                    time.sleep(max(0, idle_at[system] - time.monotonic()))
-                    bursts[system].append([_time_event(publisher, logs[system], *e) for e in burst])
-                    idle_at[system] = time.monotonic() + IDLE_SECONDS
-        return {system: own[1:] for system, own in bursts.items()}
-
-    with ExitStack() as stack:
-        for system, queue in queues.items():
-            stack.enter_context(start_worker(queue, logs[system], context.folder / f"{system}.log"))
-        bursts = run_in_process(send_bursts)
-    for log in logs.values():
-        log.check_exactly_once()
-    return bursts
-
-
-def _time_event(publisher: Publisher, log: HandlerLog, number: int, body: bytes) -> float:
-    start = time.monotonic()
-    publisher.publish([body])
-    time.sleep(random.uniform(*PAUSE_SECONDS))
-    wait_until(lambda: log.called_at[number], "the worker to handle an event")
-    return log.called_at[number] - start
+    check_drained(queue, log)
+    return WorkerTrial(backlog / seconds, cpu_us, publish_rate)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import mmap
 import signal
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import fromstring
 
@@ -13,7 +13,14 @@ import pytest
 
 from bench.harness.scenario import Context, Result
 from bench.peers.base import Handler, Peer, WorkerQueue
-from bench.report import BARS_WIDTH, draw_chart, format_missed_targets, format_worker
+from bench.report import (
+    BARS_WIDTH,
+    draw_chart,
+    format_latency,
+    format_missed_targets,
+    format_worker,
+)
+from bench.scenarios.returning import time_return
 from bench.scenarios.worker import WorkerTrial, build_rows, check, run_trial
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -55,7 +62,7 @@ def context(tmp_path: Path) -> Context:
 @pytest.fixture
 def rows() -> list[Result]:
     def trials(*rates: int) -> list[WorkerTrial]:
-        return [WorkerTrial(rate, {"client": 10, "database": 20}) for rate in rates]
+        return [WorkerTrial(rate, {"client": 10, "database": 20}, 2 * rate) for rate in rates]
 
     systems = {
         "Restante on MariaDB": trials(900),
@@ -64,6 +71,7 @@ def rows() -> list[Result]:
     }
     bursts = {system: [[0.01, 0.005]] for system in systems}
     bursts["PGQueuer"] = [[0.004, 0.001, 0.002], [0.006, 0.002, 0.003]]
+    bursts["Restante on MySQL, floor"] = [[0.003, 0.001]]
     return list(build_rows(systems, bursts))
 
 
@@ -73,19 +81,41 @@ def test_trial_measures_a_worker_that_handles_each_event_once(context: Context) 
     assert trial.cpu_us.keys() == {"client"}
 
 
-def test_trial_fails_if_an_event_is_handled_twice(context: Context) -> None:
+def test_return_reports_the_first_and_the_last_event(context: Context) -> None:
+    row = time_return(context, ScriptedPeer([2, 0, 1]), 3)
+    assert row.keys() == {"system", "first_ms", "last_seconds"}
+
+
+def test_return_fails_if_an_event_is_never_handled(context: Context) -> None:
     with pytest.raises(RuntimeError, match="1 events were not handled exactly once"):
-        run_trial(context, ScriptedPeer([0, 1, 1, 2]), 3)
+        time_return(context, ScriptedPeer([0, 2]), 3)
 
 
-def test_trial_fails_if_events_return_to_the_queue(context: Context) -> None:
+@pytest.mark.parametrize("trial", [run_trial, time_return])
+def test_trial_fails_if_an_event_is_handled_twice(
+    context: Context, trial: Callable[..., object]
+) -> None:
+    with pytest.raises(RuntimeError, match="1 events were not handled exactly once"):
+        trial(context, ScriptedPeer([0, 1, 1, 2]), 3)
+
+
+@pytest.mark.parametrize("trial", [run_trial, time_return])
+def test_trial_fails_if_events_return_to_the_queue(
+    context: Context, trial: Callable[..., object]
+) -> None:
     with pytest.raises(RuntimeError, match="2 events returned to the queue"):
-        run_trial(context, ScriptedPeer([0, 1, 2], requeued=2), 3)
+        trial(context, ScriptedPeer([0, 1, 2], requeued=2), 3)
+
+
+def test_table_shows_median_rates_and_the_range(rows: list[Result]) -> None:
+    page = format_worker({"rows": rows, "notes": []})
+    assert "| PGQueuer | 1,000 (500 to 4,000) | 10 + 0 + 20 | 2,000 |" in page
 
 
 def test_table_separates_the_first_event_of_a_burst_from_the_others(rows: list[Result]) -> None:
-    page = format_worker({"rows": rows, "notes": []})
-    assert "| PGQueuer | 1,000 (500 to 4,000) | 10 + 0 + 20 | 5.0 ms | 2.0 ms |" in page
+    page = format_latency({"rows": rows})
+    assert "| PGQueuer | 2.0 ms | 5.0 ms | - |" in page
+    assert "| Restante on MySQL | 5.0 ms | 10.0 ms | 3.0 ms |" in page
 
 
 def test_worker_on_mariadb_must_match_pgqueuer(rows: list[Result]) -> None:

@@ -1,4 +1,4 @@
-"""The rounds and the report of the comparison with other queues."""
+"""The rounds and the notes of the comparison with other queues."""
 
 from __future__ import annotations
 
@@ -9,18 +9,9 @@ from pathlib import Path
 import pytest
 
 from bench.harness.comparison import Comparison
-from bench.harness.load import Phase, Trial
 from bench.peers import start_peers
 from bench.peers.base import Peer, Workspace
-from bench.report import format_throughput
-from bench.scenarios.throughput import Trials, build_rows
 from testkit.unavailable import Unavailable
-
-
-def trial(rate: int, *, ran_empty: bool = False) -> Trial:
-    """Build a trial that publishes at `rate`, and consumes at half of it."""
-    cpu = {"client": 0.25, "database": 0.5}
-    return Trial(Phase(rate, 1.0, 2.0, cpu), Phase(rate, 2.0, 2.0, cpu), ran_empty, duplicates=0)
 
 
 class FakePeer(Peer):
@@ -28,27 +19,9 @@ class FakePeer(Peer):
         self.title, self.durable = name, durable
 
 
-def format_trials(trials: Trials) -> str:
-    settings = {system: "" for system, _ in trials}
-    return format_throughput({"settings": settings, "notes": [], "rows": list(build_rows(trials))})
-
-
-def test_tables_show_median_rate_and_range() -> None:
-    page = format_trials(
-        {
-            ("RabbitMQ", 1): [trial(1000), trial(8000), trial(2000)],
-            ("PGQueuer", 1): [trial(500)],
-            ("PGQueuer", 10): [trial(5000, ran_empty=True), trial(5000)],
-        }
-    )
-    assert "| RabbitMQ | 2,000 (1,000 to 8,000) | - |" in page
-    assert "| PGQueuer | 250 (250 to 250) | 2,500 (2,500 to 2,500) |" in page
-    assert "- PGQueuer, batches of 10: a queue ran empty in 1 of 2 rounds" in page
-
-
 def test_order_reverses_each_round() -> None:
     peers = [FakePeer("a"), FakePeer("b"), FakePeer("c")]
-    comparison = Comparison(peers, {}, lambda: None)
+    comparison = Comparison(peers, {})
     orders = [
         "".join(name for _, name in comparison.run_round(number, lambda peer: peer.title))
         for number in range(3)
@@ -58,7 +31,7 @@ def test_order_reverses_each_round() -> None:
 
 def test_notes_explain_every_missing_or_misleading_number() -> None:
     peers = [FakePeer("broken"), FakePeer("1", durable=False)]
-    comparison = Comparison(peers, {"nats": "no such package"}, lambda: None)
+    comparison = Comparison(peers, {"nats": "no such package"})
     assert list(comparison.run_round(0, lambda peer: int(peer.title))) == [(peers[1], 1)]
     assert comparison.describe()["notes"] == [
         "1 is not durable",
