@@ -43,8 +43,8 @@ class Scenario(NamedTuple):
 
 SCENARIOS = {
     "worker": Scenario(worker.run, list(NAMES), list(PEERS)),
-    "returning": Scenario(returning.run, ["sqlite", "mariadb"], ["nats"]),
-    "connected": Scenario(connected.run, ["sqlite", "mariadb"], ["nats"], tuned=False),
+    "returning": Scenario(returning.run, ["sqlite"], ["nats"]),
+    "connected": Scenario(connected.run, ["sqlite"], ["nats"], tuned=False),
     "idle": Scenario(idle.run, list(NAMES), tuned=False),
     "noisy_neighbor": Scenario(noisy_neighbor.run, ["mariadb"]),
     "snapshot": Scenario(snapshot.run, ["mariadb"]),

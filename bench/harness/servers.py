@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import time
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
@@ -14,20 +15,22 @@ from sqlalchemy.orm import Session
 
 from bench.harness.clients import PROJECT, Agent, HTTPConnection
 from bench.harness.databases import Backend
-from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient, add_client_secret
-from restante.accounts.grants import add_grants, get_grants
+from restante.accounts.grants import add_grants
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
+from restante.auth.access_tokens import LIFETIME_SECONDS, Claims, sign
+from restante.auth.server_keys import TokenKeys
 from restante.ids import new_id, new_ids
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import Inbox
+from restante.permissions.scopes import parse_scopes
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.connection_budget import DEFAULT_WORKERS
-from testkit.serving import RestanteCommand, UnforkedServer
+from testkit.serving import SECRET_KEY, RestanteCommand, UnforkedServer
 
 AGENT_SCOPES = (f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
 PRODUCER_SCOPES = ("tenant:events:publish",)
@@ -43,7 +46,7 @@ class RestanteServer:
         self.url = backend.create_database(DATABASE)
         settings = {"RESTANTE_INSTANCE": str(self.folder / "instance")}
         RestanteCommand(self.url, settings=settings).upgrade()
-        self.database = Database(make_engine(self.url, slots=2))
+        self.database = Database(make_engine(self.url, slots=2, busy_seconds=10))
         # A forked process must open its own connections.
         os.register_at_fork(before=self.database.engine.dispose)
         self.served = UnforkedServer(
@@ -60,19 +63,10 @@ class RestanteServer:
 
     def create_agents(self, count: int) -> list[Agent]:
         """Create agents with empty inboxes. Their access tokens are valid for ten minutes."""
-        agents = self.database.run(lambda session: _insert_agents(session, self.tenant_id, count))
         producer_token = self.fetch_token(
             self.producer.public_id, self.producer.client_secret, PRODUCER_SCOPES
         )
-        return [
-            Agent(
-                agent.id,
-                self.fetch_token(agent.public_id, agent.client_secret, AGENT_SCOPES),
-                producer_token,
-                agent.client_secret,
-            )
-            for agent in agents
-        ]
+        return self.database.run(lambda s: self._insert_agents(s, count, producer_token))
 
     def worker_pids(self) -> list[int]:
         return self.served.worker_pids()
@@ -97,28 +91,33 @@ class RestanteServer:
             content = connection.fetch("POST", "/oauth/token", form.encode(), headers)
         return json.loads(content)["access_token"]
 
+    def _insert_agents(self, session: Session, count: int, producer_token: str) -> list[Agent]:
+        """Insert agents and sign their tokens, without requests, checks or audit entries."""
+        ids, now, kind = new_ids(count), database_now(session), PrincipalKind.AGENT
+        session.execute(
+            insert(Client).values(tenant_id=self.tenant_id, kind=kind, created_at=now),
+            [{"principal_id": each, "name": f"agent-{each.hex()}"} for each in ids],
+        )
+        session.execute(
+            insert(Inbox).values(tenant_id=self.tenant_id, changed_at=now),
+            [{"recipient_id": each, "epoch": new_id()} for each in ids],
+        )
+        kid, key = TokenKeys(self.served.url, [SECRET_KEY]).keys.get_signing_key(session, now)
+        agents, scopes = [], frozenset(parse_scopes(AGENT_SCOPES))
+        lifetime = (issued_at := int(time.time()), issued_at + LIFETIME_SECONDS)
+        for each in ids:
+            add_grants(session, each, list(scopes))
+            credential, secret = add_client_secret(session, each)
+            claims = Claims(
+                each.hex(), kid, each, kind, credential.credential_id, scopes, *lifetime
+            )
+            token = sign(claims, issuer=self.served.url, key=key)
+            agents.append(Agent(each, token, producer_token, secret))
+        return agents
+
 
 def _create_tenant(session: Session, *, require_signatures: bool) -> tuple[bytes, EnrolledClient]:
     tenant = create_tenant(session, "bench", require_signatures=require_signatures)
     create_project(session, tenant.id, PROJECT)
     scopes = list(PRODUCER_SCOPES)
     return tenant.id, create_service(session, tenant.id, name="producer", scopes=scopes)
-
-
-def _insert_agents(session: Session, tenant_id: bytes, count: int) -> list[EnrolledClient]:
-    """Create one agent, and insert the others in bulk, without checks and audit entries."""
-    first = create_agent(session, tenant_id, name=f"agent-{new_id().hex()}", grants=AGENT_SCOPES)
-    agents, grants, now = [first], get_grants(session, first.id), database_now(session)
-    if ids := new_ids(count - 1):
-        session.execute(
-            insert(Client).values(tenant_id=tenant_id, kind=first.kind, created_at=now),
-            [{"principal_id": each, "name": f"agent-{each.hex()}"} for each in ids],
-        )
-        session.execute(
-            insert(Inbox).values(tenant_id=tenant_id, changed_at=now),
-            [{"recipient_id": each, "epoch": new_id()} for each in ids],
-        )
-    for each in ids:
-        add_grants(session, each, grants)
-        agents.append(EnrolledClient(each, first.kind, add_client_secret(session, each)[1]))
-    return agents

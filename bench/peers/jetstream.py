@@ -75,7 +75,7 @@ class JetStream(Peer):
         folder, monitor_port = workspace.subfolder("nats"), free_port()
         (folder / "nats.conf").write_text(
             f'listen: "127.0.0.1:{port}"\nhttp: "127.0.0.1:{monitor_port}"\n'
-            f'authorization {{ user: {USER}, password: "{PASSWORD}" }}\n'
+            f'authorization {{ user: {USER}, password: "{PASSWORD}", timeout: 20 }}\n'
             f'jetstream {{ store_dir: "{folder}/data"\n sync_interval: "{sync_interval}" }}\n'
         )
         # The version in Debian 12 does not support that setting.
@@ -120,8 +120,8 @@ class IdleConsumers:
     def __init__(self, url: str, count: int) -> None:
         self.loop = uvloop.new_event_loop()
         self._fetches: dict[JetStreamContext.PullSubscription, asyncio.Task[None]] = {}
-        for number in range(count):
-            self._connect(url, f"idle_{number}")
+        for first in range(0, count, 50):
+            self._connect_all(url, range(count)[first : first + 50])
 
     @blocking
     async def idle(self) -> None:
@@ -136,8 +136,11 @@ class IdleConsumers:
         return sum([await is_waiting(each) or await is_waiting(each) for each in self._fetches])
 
     @blocking
+    async def _connect_all(self, url: str, numbers: range) -> None:
+        await asyncio.gather(*(self._connect(url, f"idle_{number}") for number in numbers))
+
     async def _connect(self, url: str, name: str) -> None:
-        connection = await nats.connect(url, allow_reconnect=False)
+        connection = await nats.connect(url, allow_reconnect=False, connect_timeout=TIMEOUT_SECONDS)
         streams = connection.jetstream(timeout=TIMEOUT_SECONDS)
         await _add_consumer(streams, name)
         consumer = await streams.pull_subscribe_bind(name, STREAM)

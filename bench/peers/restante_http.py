@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from datetime import timedelta
 from functools import partial
 from unittest.mock import patch
@@ -84,9 +85,13 @@ class RestantePeer(Peer):
             ).run()
 
         def count_unacked() -> int:
-            events = InboxEvent
-            unacked = (events.recipient_id == agent.raw_id, events.state != State.COMPLETED)
-            with self.app.database.engine.connect() as connection:
-                return connection.scalar(select(func.count()).where(*unacked))
+            """Use the driver, because a transaction of the engine takes SQLite's write lock."""
+            with closing(self.app.database.engine.raw_connection()) as connection:
+                cursor = connection.cursor()
+                cursor.execute(
+                    f"SELECT COUNT(*) FROM {InboxEvent.__tablename__} WHERE"
+                    f" recipient_id = x'{agent.raw_id.hex()}' AND state <> {State.COMPLETED:d}"
+                )
+                return cursor.fetchall()[0][0]
 
         return WorkerQueue(partial(HTTPClient, self.app.port, agent), run_worker, count_unacked)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import socket
 import time
+from contextlib import closing
 from dataclasses import replace
 
 from bench.harness.clients import Agent, HTTPClient
@@ -14,8 +15,8 @@ from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante_agent.worker.backoff import MAX_POLL_SECONDS
 
 CLAIMS_PER_TOKEN = math.ceil(LIFETIME_SECONDS / MAX_POLL_SECONDS)
-RENEWING_SHARE = 0.1
-"""This share of the agents makes the requests of all, so the others need no signing key."""
+RENEWING_AGENTS = 100
+"""These agents make the requests of all, so the others need no signing key."""
 MAX_LAG_SECONDS = 3.0
 HEARTBEAT_SECONDS = 30.0
 
@@ -28,14 +29,14 @@ class IdleStreams:
     """
 
     def __init__(self, app: RestanteServer, count: int) -> None:
-        self._app, agents = app, []
+        self._app, self._clients = app, []
+        for _ in range(min(count, RENEWING_AGENTS)):  # One by one, as a key needs a fresh token.
+            with closing(HTTPClient(app.port, *app.create_agents(1))) as client:
+                client.create_signing_key()
+            self._clients.append(client)
+        agents = [client.agent for client in self._clients]
         while missing := count - len(agents):
             agents += app.create_agents(min(missing, 250))
-        renewing = agents[: math.ceil(count * RENEWING_SHARE)]
-        self._clients = [HTTPClient(app.port, agent) for agent in renewing]
-        for client in self._clients:
-            client.create_signing_key()
-            client.close()
         self._streams = [Stream(app.port, agent) for agent in agents]
         self._renewals, self._due_at = 0, time.monotonic()
 

@@ -5,6 +5,7 @@ All systems are measured during the same minutes, because together they leave th
 
 from __future__ import annotations
 
+import gc
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -57,6 +58,7 @@ def hold_idle_agents(peers: Sequence[Peer], count: int) -> Iterator[None]:
     """Keep `count` agents connected to each peer. Raises RuntimeError if any are lost."""
 
     def hold(index: int, _barrier: Barrier, pipe: Connection) -> None:
+        gc.disable()  # With thousands of clients, a collection takes seconds.
         start = time.monotonic()
         agents = peers[index].connect_idle_agents(count)
         print(f"{peers[index].title}: set up the agents in {time.monotonic() - start:.0f} s")
