@@ -177,8 +177,8 @@ def check_sqlite_size(agents: int, pending: float) -> Iterator[Finding]:
     if agents > MAX_SQLITE_AGENTS or pending > 100_000:
         yield Finding.warning(
             "sqlite_size",
-            f"SQLite holds {agents} agents and {pending:.0f} pending events, more than has been "
-            "measured. If requests are slow, move to MySQL or MariaDB with `restante db copy`.",
+            f"SQLite holds {agents} agents and {pending:.0f} pending events. "
+            "If requests are slow, move to MySQL or MariaDB with `restante db copy`.",
         )
 
 
