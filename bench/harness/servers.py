@@ -4,24 +4,33 @@ from __future__ import annotations
 
 import base64
 import json
+import os
+import time
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import urlencode
 
+from sqlalchemy import insert
 from sqlalchemy.orm import Session
 
 from bench.harness.clients import PROJECT, Agent, HTTPConnection
 from bench.harness.databases import Backend
-from restante.accounts.agents import create_agent
-from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.enrollment import EnrolledClient, add_client_secret
+from restante.accounts.grants import add_grants
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
-from restante.ids import Prefix, encode_id
+from restante.auth.access_tokens import LIFETIME_SECONDS, Claims, sign
+from restante.auth.server_keys import TokenKeys
+from restante.ids import new_id, new_ids
+from restante.models.accounts import Client, PrincipalKind
+from restante.models.inbox import Inbox
+from restante.permissions.scopes import parse_scopes
+from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.connection_budget import DEFAULT_WORKERS
-from testkit.serving import RestanteCommand, UnforkedServer
+from testkit.serving import SECRET_KEY, RestanteCommand, UnforkedServer
 
 AGENT_SCOPES = (f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
 PRODUCER_SCOPES = ("tenant:events:publish",)
@@ -37,7 +46,9 @@ class RestanteServer:
         self.url = backend.create_database(DATABASE)
         settings = {"RESTANTE_INSTANCE": str(self.folder / "instance")}
         RestanteCommand(self.url, settings=settings).upgrade()
-        self.database = Database(make_engine(self.url, slots=2))
+        self.database = Database(make_engine(self.url, slots=2, busy_seconds=10))
+        # A forked process must open its own connections.
+        os.register_at_fork(before=self.database.engine.dispose)
         self.served = UnforkedServer(
             self.url,
             log=self.folder / "restante.log",
@@ -46,28 +57,16 @@ class RestanteServer:
         )
         self.served.wait_until_ready()
         self.port = self.served.port
-        self._agent_count = 0
         self.tenant_id, self.producer = self.database.run(
             lambda session: _create_tenant(session, require_signatures=require_signatures)
         )
 
     def create_agents(self, count: int) -> list[Agent]:
         """Create agents with empty inboxes. Their access tokens are valid for ten minutes."""
-        names = [f"agent-{self._agent_count + n}" for n in range(count)]
-        self._agent_count += count
-        agents = self.database.run(
-            lambda s: [create_agent(s, self.tenant_id, name=n, grants=AGENT_SCOPES) for n in names]
+        producer_token = self.fetch_token(
+            self.producer.public_id, self.producer.client_secret, PRODUCER_SCOPES
         )
-        producer_token = self.fetch_token(Prefix.SERVICE, self.producer, PRODUCER_SCOPES)
-        return [
-            Agent(
-                agent.id,
-                self.fetch_token(Prefix.AGENT, agent, AGENT_SCOPES),
-                producer_token,
-                agent.client_secret,
-            )
-            for agent in agents
-        ]
+        return self.database.run(lambda s: self._insert_agents(s, count, producer_token))
 
     def worker_pids(self) -> list[int]:
         return self.served.worker_pids()
@@ -80,9 +79,9 @@ class RestanteServer:
         self.database.engine.dispose()
         self.served.kill()
 
-    def fetch_token(self, prefix: Prefix, client: EnrolledClient, scopes: tuple[str, ...]) -> str:
+    def fetch_token(self, client_id: str, secret: str, scopes: tuple[str, ...]) -> str:
         """Return an access token for a client of any tenant."""
-        credentials = f"{encode_id(prefix, client.id)}:{client.client_secret}"
+        credentials = f"{client_id}:{secret}"
         form = urlencode({"grant_type": "client_credentials", "scope": " ".join(scopes)})
         headers = {
             "Content-Type": "application/x-www-form-urlencoded",
@@ -91,6 +90,30 @@ class RestanteServer:
         with closing(HTTPConnection(self.port)) as connection:
             content = connection.fetch("POST", "/oauth/token", form.encode(), headers)
         return json.loads(content)["access_token"]
+
+    def _insert_agents(self, session: Session, count: int, producer_token: str) -> list[Agent]:
+        """Insert agents and sign their tokens, without requests, checks or audit entries."""
+        ids, now, kind = new_ids(count), database_now(session), PrincipalKind.AGENT
+        session.execute(
+            insert(Client).values(tenant_id=self.tenant_id, kind=kind, created_at=now),
+            [{"principal_id": each, "name": f"agent-{each.hex()}"} for each in ids],
+        )
+        session.execute(
+            insert(Inbox).values(tenant_id=self.tenant_id, changed_at=now),
+            [{"recipient_id": each, "epoch": new_id()} for each in ids],
+        )
+        kid, key = TokenKeys(self.served.url, [SECRET_KEY]).keys.get_signing_key(session, now)
+        agents, scopes = [], frozenset(parse_scopes(AGENT_SCOPES))
+        lifetime = (issued_at := int(time.time()), issued_at + LIFETIME_SECONDS)
+        for each in ids:
+            add_grants(session, each, list(scopes))
+            credential, secret = add_client_secret(session, each)
+            claims = Claims(
+                each.hex(), kid, each, kind, credential.credential_id, scopes, *lifetime
+            )
+            token = sign(claims, issuer=self.served.url, key=key)
+            agents.append(Agent(each, token, producer_token, secret))
+        return agents
 
 
 def _create_tenant(session: Session, *, require_signatures: bool) -> tuple[bytes, EnrolledClient]:

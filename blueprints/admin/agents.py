@@ -11,20 +11,12 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import schemas
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common import ApiRequest, Router, schemas
+from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import JSON_INT, ListQuery, RequestModel
 from blueprints.api_common.idempotency import reject_idempotency_key
 from blueprints.api_common.responses import NextPageToken, PublicId, ResponseModel, UtcTimestamp
-from restante.accounts.agents import (
-    DESCRIPTION_PATTERN,
-    MAX_CAPABILITIES,
-    MAX_CLAIMS_PER_HOUR,
-    MAX_DESCRIPTION_LENGTH,
-    MAX_IN_FLIGHT,
-    add_agent,
-)
+from restante.accounts import agents
 from restante.accounts.agents import pause_agent as set_agent_paused
 from restante.accounts.clients import list_clients, read_client
 from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replace_grants
@@ -58,15 +50,8 @@ class ClientsQuery(ListQuery):
 
     def load_page(self, session: Session, call: ApiRequest, kind: PrincipalKind) -> Page[Client]:
         """Return the page of agents or services that the parameters select."""
-        return list_clients(
-            session,
-            call.admin,
-            kind,
-            limit=self.limit,
-            token=self.page_token,
-            status=None if self.status is None else ClientStatus(self.status),
-            name=self.name,
-        )
+        status = None if self.status is None else ClientStatus(self.status)
+        return list_clients(session, call.admin, kind, status=status, name=self.name, **self.paging)
 
 
 class Agent(ResponseModel):
@@ -154,19 +139,21 @@ def _load_detail(session: Session, agent: Client) -> AgentDetail:
 
 
 Capabilities = Annotated[
-    list[Annotated[str, Field(max_length=128)]], Field(max_length=MAX_CAPABILITIES)
+    list[Annotated[str, Field(max_length=128)]], Field(max_length=agents.MAX_CAPABILITIES)
 ]
 Emails = Annotated[
     list[Annotated[str, Field(max_length=MAX_EMAIL_LENGTH)]], Field(max_length=MAX_ANSWERERS)
 ]
-Description = Annotated[str, Field(max_length=MAX_DESCRIPTION_LENGTH, pattern=DESCRIPTION_PATTERN)]
+Description = Annotated[
+    str, Field(max_length=agents.MAX_DESCRIPTION_LENGTH, pattern=agents.DESCRIPTION_PATTERN)
+]
 
 
 class CreateAgentRequest(RequestModel):
     """The name, description, capabilities and grants of a new agent."""
 
     name: Name = Field(
-        description="A name that is unique among the tenant's agents, including removed ones. "
+        description="A name that is unique among agents and services, including removed ones. "
         "It cannot be changed, and must not be `me` or look like an ID."
     )
     description: Description | None = Field(
@@ -205,7 +192,7 @@ class UpdateAgentRequest(RequestModel):
         "and callbacks cannot claim, settle or commit in the inbox. The list replaces the current "
         "one. Case and duplicates are ignored.",
     )
-    max_in_flight: Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), JSON_INT] | None = Field(
+    max_in_flight: Annotated[int, Field(ge=1, le=agents.MAX_IN_FLIGHT), JSON_INT] | None = Field(
         default=None,
         description="The maximum number of events that the agent can hold at once. Null restores "
         "the server's default.",
@@ -216,13 +203,13 @@ class UpdateAgentRequest(RequestModel):
         "limit, publishing returns 429. Scheduled events have a separate limit of the same size. "
         "Null restores the server's default.",
     )
-    max_claims_per_hour: Annotated[int, Field(ge=1, le=MAX_CLAIMS_PER_HOUR), JSON_INT] | None = (
-        Field(
-            default=None,
-            description="The number of events that the agent can claim in an hour, including retries "
-            "and callback deliveries. The hour starts with the first claim. Beyond the limit, claims "
-            "return no events, with the reason `throttled`. Null removes the limit.",
-        )
+    max_claims_per_hour: (
+        Annotated[int, Field(ge=1, le=agents.MAX_CLAIMS_PER_HOUR), JSON_INT] | None
+    ) = Field(
+        default=None,
+        description="The number of events that the agent can claim in an hour, including retries "
+        "and callback deliveries. The hour starts with the first claim. Beyond the limit, claims "
+        "return no events, with the reason `throttled`. Null removes the limit.",
     )
 
 
@@ -274,14 +261,7 @@ def create_agent(
 ) -> CreateAgentResponse:
     """Create an agent and return its client secret."""
     reject_idempotency_key(call)
-    agent = add_agent(
-        session,
-        call.admin,
-        name=body.name,
-        grants=body.grants or (),
-        capabilities=body.capabilities or (),
-        description=body.description,
-    )
+    agent = agents.add_agent(session, call.admin, **body.model_dump(exclude_none=True))
     return CreateAgentResponse.of(agent)
 
 
@@ -332,12 +312,7 @@ def update_agent(
     session: Session, call: ApiRequest, agent_id: str, body: UpdateAgentRequest
 ) -> AgentDetail:
     """Update an agent's settings."""
-    changes = {
-        name: value
-        for name, value in body.model_dump(exclude_unset=True).items()
-        # A null limit restores the default, but a null list or `a2a` counts as omitted.
-        if value is not None or name not in ("capabilities", "a2a", "answered_by")
-    }
+    changes = body.dump_changes(ignore_null=("capabilities", "a2a", "answered_by"))
     agent = change_agent_and_answerers(session, call.admin, agent_id, changes)
     return _load_detail(session, agent)
 
@@ -356,7 +331,8 @@ def _agent_state_endpoint(rule: str, summary: str, description: str, **state: An
 )
 def disable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Block an agent's access until it is enabled again."""
-    return _change_status(session, call, agent_id, ClientStatus.DISABLED)
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, ClientStatus.DISABLED)
+    return _load_detail(session, agent)
 
 
 @_agent_state_endpoint(
@@ -366,7 +342,8 @@ def disable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDet
 )
 def enable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Restore a disabled agent's access."""
-    return _change_status(session, call, agent_id, ClientStatus.ACTIVE)
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, ClientStatus.ACTIVE)
+    return _load_detail(session, agent)
 
 
 @_agent_state_endpoint(
@@ -381,7 +358,8 @@ def enable_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDeta
 )
 def remove_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Remove an agent permanently."""
-    return _change_status(session, call, agent_id, ClientStatus.REMOVED)
+    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, ClientStatus.REMOVED)
+    return _load_detail(session, agent)
 
 
 @_agent_state_endpoint(
@@ -405,13 +383,6 @@ def pause_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetai
 def resume_agent(session: Session, call: ApiRequest, agent_id: str) -> AgentDetail:
     """Let a paused agent claim events again."""
     return _load_detail(session, set_agent_paused(session, call.admin, agent_id, paused=False))
-
-
-def _change_status(
-    session: Session, call: ApiRequest, agent_id: str, status: ClientStatus
-) -> AgentDetail:
-    agent = set_status(session, call.admin, PrincipalKind.AGENT, agent_id, status)
-    return _load_detail(session, agent)
 
 
 _GRANTS_EXAMPLE: dict[str, Any] = {

@@ -9,9 +9,7 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import schemas
-from blueprints.api_common.call import ApiRequest
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, Router, schemas
 from blueprints.api_common.fields import ListQuery, Timestamp
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel, UtcTimestamp
 from restante.accounts.names import find_agent_id_by_name
@@ -117,13 +115,12 @@ def list_audit_entries(session: Session, call: ApiRequest, query: AuditQuery) ->
     page = list_entries(
         session,
         caller.tenant_id,
-        limit=query.limit,
-        token=query.page_token,
         action=query.action,
         actor=_resolve_agent_name(session, caller.tenant_id, query.actor),
         target=_resolve_agent_name(session, caller.tenant_id, query.target),
         since=query.since,
         until=query.until,
+        **query.paging,
     )
     return AuditEntryList.of(page.map(_describe_entry))
 
@@ -135,8 +132,5 @@ def _resolve_agent_name(session: Session, tenant_id: bytes, text: str | None) ->
 
 
 def _describe_entry(entry: audit.AuditEntry) -> AuditEntry:
-    return AuditEntry.of(
-        entry,
-        entry_id=entry.public_id,
-        actor={"kind": entry.current_actor_kind, "id": entry.actor_id},
-    )
+    actor = {"kind": entry.current_actor_kind, "id": entry.actor_id}
+    return AuditEntry.of(entry, entry_id=entry.public_id, actor=actor)

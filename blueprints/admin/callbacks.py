@@ -12,7 +12,7 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common.call import ApiRequest
+from blueprints.api_common import ApiRequest, Router
 from blueprints.api_common.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
     CallbackAttemptList,
@@ -20,7 +20,7 @@ from blueprints.api_common.callback_schemas import (
     TenantCallback,
     attempts_endpoint,
 )
-from blueprints.api_common.endpoint import Endpoint, Router
+from blueprints.api_common.endpoint import Endpoint
 from blueprints.api_common.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api_common.responses import NextPageToken, PageItems, ResponseModel
 from restante.callbacks import callbacks
@@ -70,9 +70,7 @@ def list_tenant_callbacks(
 ) -> TenantCallbackList:
     """Return a page of the callbacks of all agents in the tenant."""
     status = None if query.status is None else CallbackStatus(query.status)
-    page = callbacks.list_for_review(
-        session, call.admin, limit=query.limit, token=query.page_token, status=status
-    )
+    page = callbacks.list_for_review(session, call.admin, status=status, **query.paging)
     return TenantCallbackList.of(page)
 
 
@@ -95,9 +93,7 @@ def list_tenant_callback_attempts(
     session: Session, call: ApiRequest, callback_id: str, query: ListQuery
 ) -> CallbackAttemptList:
     """Return a page of a callback's delivery attempts."""
-    page = list_attempts(
-        session, call.admin, callback_id, limit=query.limit, token=query.page_token
-    )
+    page = list_attempts(session, call.admin, callback_id, **query.paging)
     return CallbackAttemptList.of(page)
 
 

@@ -15,10 +15,7 @@ from sqlalchemy.orm import Session
 
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api_common import fields, schemas
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.parsing import check_payload_size
 from blueprints.api_common.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from restante.accounts.names import resolve_agent_id
@@ -30,12 +27,11 @@ from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
-from restante.quarantine.selection import FailureFilter
+from restante.quarantine.selection import MAX_JOB_EVENTS, FailureFilter
 
 router = Router(admin, tag="Quarantine")
 
 
-MAX_EVENT_IDS = 10_000
 UNKNOWN_ID = bytes(16)
 """An ID that matches no project."""
 
@@ -165,9 +161,7 @@ def list_quarantined_events(
 ) -> ApiResponse[QuarantinePage]:
     """Return a page of quarantined events, with the failure groups on the first page."""
     caller, event_filter = call.admin, query.to_filter(session, call.principal)
-    events, next_page_token = list_quarantined(
-        session, caller, event_filter, limit=query.limit, token=query.page_token
-    )
+    events, next_page_token = list_quarantined(session, caller, event_filter, **query.paging)
     groups = [] if query.page_token is not None else list_groups(session, caller, event_filter)
     return ApiResponse(
         {
@@ -203,7 +197,7 @@ class BulkFields(fields.RequestModel):
         description="Selects events by their attributes. Provide either this or `event_ids`.",
     )
     event_ids: (
-        Annotated[list[fields.IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None
+        Annotated[list[fields.IdText], Field(min_length=1, max_length=MAX_JOB_EVENTS)] | None
     ) = Field(default=None, description="The IDs of the events. Provide either this or `filter`.")
     reason: fields.Reason | None = Field(
         None,

@@ -19,11 +19,8 @@ from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.settle import AttemptError, SettleRequest, SettleResult, settle_then_claim
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
 from blueprints.api_common.parsing import traceparent
 from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
@@ -37,7 +34,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims", delivery=True)
+router = Router(agents, tag="Claims", delivery=True, access=own_agent(ScopeAction.CLAIM))
 
 
 _MAX_EVENTS = 1_000
@@ -206,7 +203,6 @@ class ReleaseClaimsResponse(ResponseModel):
 
 @router.post(
     "/inbox/claim",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Claim events",
     description="Claims the next available events and leases them to the caller. Other consumers "
     "cannot claim an event until its lease (visibility timeout) expires. Acknowledge, release or "
@@ -343,7 +339,6 @@ def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[s
 
 @router.get(
     "/inbox/claims",
-    access=own_agent(ScopeAction.CLAIM),
     summary="List active claims",
     description="Returns the events that the agent currently holds, with their payloads. Use it "
     "to resume work after a restart.",
@@ -363,7 +358,6 @@ def list_claims(
 
 @router.post(
     "/inbox/release",
-    access=own_agent(ScopeAction.CLAIM),
     summary="Release all claims of a consumer",
     description="Immediately returns all of a consumer's claimed events to the inbox, without "
     "counting a failed attempt. Use it when a process shuts down.",

@@ -14,10 +14,9 @@ from pydantic_core import PydanticCustomError
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.api_common import fields, schemas
+from blueprints.api_common import ApiRequest, ApiResponse, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
-from blueprints.api_common.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router
+from blueprints.api_common.call import REVALIDATE_HEADERS
 from blueprints.api_common.responses import ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
 from restante.ids import Prefix, parse_id
@@ -201,17 +200,14 @@ class InboxStats(ResponseModel):
 )
 def read_inbox(session: Session, call: ApiRequest, query: InboxQuery) -> ApiResponse[InboxPage]:
     """Return a page of events after a cursor, or 304 if the page matches `If-None-Match`."""
-    page = read_page(
-        session,
-        call.principal,
-        ReadRequest(
-            projects=resolve_projects(call.principal, ScopeAction.READ, query.projects),
-            limit=query.limit,
-            after_cursor=query.after_cursor,
-            open_only=query.status == "open",
-            epoch=query.epoch,
-        ),
+    wanted = ReadRequest(
+        projects=resolve_projects(call.principal, ScopeAction.READ, query.projects),
+        limit=query.limit,
+        after_cursor=query.after_cursor,
+        open_only=query.status == "open",
+        epoch=query.epoch,
     )
+    page = read_page(session, call.principal, wanted)
     etag = _compute_etag(page.events, has_more=page.has_more, claimable=page.claimable)
     headers = {"ETag": f"W/{etag}", **REVALIDATE_HEADERS}
     # If there is more to scan, the reader must continue at once, so a long poll must not wait.

@@ -9,24 +9,15 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Annotated, Any, ClassVar
 
-from pydantic import (
-    Field,
-    GetCoreSchemaHandler,
-    GetJsonSchemaHandler,
-    WrapValidator,
-    model_validator,
-)
-from pydantic_core import core_schema
+from pydantic import BeforeValidator, Field, WrapValidator, model_validator
 from sqlalchemy.orm import Session
 
 from blueprints.agents import settle
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, Value
-from blueprints.api_common import schemas
+from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, schemas
 from blueprints.api_common.auth import Access
-from blueprints.api_common.body_limits import BodyLimit
-from blueprints.api_common.call import ApiRequest, ApiResponse
-from blueprints.api_common.endpoint import Router, run_as_caller
+from blueprints.api_common.endpoint import run_as_caller
 from blueprints.api_common.fields import JSON_INT, MAX_INT64, RequestModel, Slug
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.middleware import find_event_traceparent
@@ -47,27 +38,22 @@ from restante_server.extensions import app_state
 router = Router(agents, tag="Claims", delivery=True)
 
 
-MAX_MEMORY_WRITES = 1000
+MAX_ITEMS, ITEMS_PER_ASK = 1000, 10
+"""A turn cannot be split, and on SQLite all other transactions wait for it."""
+_SIZE_RULE = (
+    f"A turn can have {MAX_ITEMS:,} settlements, memory writes and new events in total, and a "
+    f"release with `ask` counts as {ITEMS_PER_ASK}."
+)
 _SETTLING_PARTS = ("ack", "release", "reject")
 
 
-class _OneOrMany:
-    """A pydantic annotation that accepts a single object in place of a list of one."""
+def _wrap_in_list(value: Any) -> Any:
+    return [value] if type(value) is dict else value
 
-    def __get_pydantic_core_schema__(
-        self, source: Any, handler: GetCoreSchemaHandler
-    ) -> core_schema.CoreSchema:
-        return core_schema.no_info_before_validator_function(self._wrap_in_list, handler(source))
 
-    def __get_pydantic_json_schema__(
-        self, schema: core_schema.CoreSchema, handler: GetJsonSchemaHandler
-    ) -> dict[str, Any]:
-        list_schema = handler(schema)
-        return {"anyOf": [list_schema, list_schema["items"]]}
-
-    @staticmethod
-    def _wrap_in_list(value: Any) -> Any:
-        return [value] if type(value) is dict else value
+def _or_single(item: Any) -> BeforeValidator:
+    """Return a validator that accepts a single object in place of a list of one."""
+    return BeforeValidator(_wrap_in_list, json_schema_input_type=list[item] | item)
 
 
 class MemoryWrite(RequestModel):
@@ -110,16 +96,16 @@ class TurnRequest(RequestModel):
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
-    ack: Annotated[list[settle.AckItem], _OneOrMany()] | None = Field(
+    ack: Annotated[list[settle.AckItem], _or_single(settle.AckItem)] | None = Field(
         default=None, description="The events to acknowledge."
     )
-    release: Annotated[list[settle.ReleaseItem], _OneOrMany()] | None = Field(
+    release: Annotated[list[settle.ReleaseItem], _or_single(settle.ReleaseItem)] | None = Field(
         default=None, description="The events to release."
     )
-    reject: Annotated[list[settle.RejectItem], _OneOrMany()] | None = Field(
+    reject: Annotated[list[settle.RejectItem], _or_single(settle.RejectItem)] | None = Field(
         default=None, description="The events to move to quarantine."
     )
-    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = Field(
+    memory: Annotated[list[MemoryWrite], Field(max_length=MAX_ITEMS)] | None = Field(
         default=None, description="The memory keys to set or delete. Each key may appear only once."
     )
     publish: (
@@ -134,6 +120,11 @@ class TurnRequest(RequestModel):
     @model_validator(mode="after")
     def _validate_parts(self) -> TurnRequest:
         settle.validate_settlements(self, *_SETTLING_PARTS)
+        size = sum(len(part or ()) for part in (self.ack, self.reject, self.memory))
+        size += sum(ITEMS_PER_ASK if item.ask else 1 for item in self.release or ())
+        size += sum(len(m.recipients) * (1 + len(m.payload.siblings)) for m in self.publish or ())
+        if size > MAX_ITEMS:
+            raise ValidationFailed.at("", f"The turn has {size:,} items. Split it. {_SIZE_RULE}")
         keys: set[tuple[str, str]] = set()
         for index, write in enumerate(self.memory or ()):
             agent_memory.check_key(write.key, f"/memory/{index}/key")
@@ -185,7 +176,6 @@ def _build_publications(
             producer_schemas.AddressedPublicationBatch.model_construct(events=messages),
             app_state().settings,
             agent_ids,
-            path_agent_id=None,
             traceparent=find_event_traceparent(call.http_request),
             types_checked=types_checked,
         )
@@ -255,7 +245,7 @@ _PUBLISHED_EXAMPLE = {
     "`failures` field lists the failed parts. The token needs the scopes for every part.\n\n"
     "A turn with `memory` or `publish` requires an `Idempotency-Key`. A retry with the same key "
     "returns the original response, even after the lease has ended. With a new key, the turn "
-    "fails if it acknowledges a completed event.",
+    f"fails if it acknowledges a completed event.\n\n{_SIZE_RULE}",
     examples={
         "reply and memory write": {
             "ack": [_ACK_EXAMPLE],

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl
 
+import orjson
 from flask import Request
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
@@ -18,19 +19,18 @@ from pydantic_core import ErrorDetails
 from blueprints.api_common import raw_json
 from blueprints.api_common.admission import read_admitted
 from blueprints.api_common.auth import find_header_lines
+from blueprints.api_common.body_limits import SMALL_BODY_BYTES
+from blueprints.api_common.call import ApiRequest
 from blueprints.api_common.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
+from restante.accounts import names
 from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
-from restante.accounts.names import (
-    NO_CONTROLS_MESSAGE,
-    NO_CONTROLS_PATTERN,
-    REASON_MESSAGE,
-    REASON_PATTERN,
-)
 from restante.coordination.memory import Precondition
-from restante.errors import PayloadTooLarge, ValidationFailed
+from restante.errors import PayloadTooLarge, RestanteError, ValidationFailed
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.instrumentation import read_traceparent
+from restante.permissions.scopes import SLUG
 from restante_server.extensions import app_state
+from restante_server.fairness.scheduler import pace
 
 M = TypeVar("M", bound=BaseModel)
 RAW_FIELDS = frozenset({"payload", "result", "progress"})
@@ -45,8 +45,8 @@ _JSON_CONTENT_TYPE = re.compile(
 _VALID_IDEMPOTENCY_KEY = re.compile(r"[!-~](?:[ -~]{0,126}[!-~])?")
 _LENGTH_SUFFIX = re.compile(r" after validation, not (?:\d+|more)$")
 _MESSAGE_BY_PATTERN = {
-    NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE,
-    REASON_PATTERN: REASON_MESSAGE,
+    names.NO_CONTROLS_PATTERN: names.NO_CONTROLS_MESSAGE,
+    names.REASON_PATTERN: names.REASON_MESSAGE,
     TITLE_PATTERN: TITLE_MESSAGE,
     DESCRIPTION_PATTERN: DESCRIPTION_MESSAGE,
     "^[A-Za-z0-9_-]{1,64}$": "must be 1 to 64 letters, digits, hyphens or underscores",
@@ -80,6 +80,7 @@ _ETAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
 _ETAG_LIST = re.compile(rf"{_ETAG}(?:\s*,\s*{_ETAG})*")
 # Weak tags never match (RFC 9110, section 13.1.1), nor do tags that are not version numbers.
 _VERSION = re.compile(r'(?<!W/)"([1-9][0-9]{0,18})"')
+_PROJECT_FIELDS = ("project", "projects")
 
 
 def read_content(request: Request, limit: int) -> bytes:
@@ -223,6 +224,7 @@ def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = 
     try:
         return model.__pydantic_validator__.validate_python(value)
     except ValidationError as error:
+        pace()  # There can be 100,000 errors.
         raise ValidationFailed(errors=_convert_errors(error, is_query=False)) from None
 
 
@@ -290,8 +292,8 @@ def idempotency_key(request: Request) -> str | None:
         raise ValidationFailed.at("Idempotency-Key", "must be 1 to 128 visible ASCII characters")
     # WSGI joins repeated headers with a comma, but keys may contain one.
     if key is not None and "," in key:
-        names = [name.lower() for name, _ in find_header_lines(request.environ) or ()]
-        if names.count("idempotency-key") > 1:
+        sent = [name.lower() for name, _ in find_header_lines(request.environ) or ()]
+        if sent.count("idempotency-key") > 1:
             raise ValidationFailed.at(
                 "Idempotency-Key", "appears more than once. Send the header once."
             )
@@ -365,3 +367,33 @@ def read_precondition(request: Request) -> Precondition | None:
             'must be a quoted version such as "17", a comma-separated list of them, or *',
         )
     return Precondition(frozenset(int(version) for version in _VERSION.findall(match)))
+
+
+def peek_project(call: ApiRequest) -> str | None:
+    """Return the first project slug in the query string or JSON body, or None.
+
+    The request is not validated and the project is not looked up, so the result reveals nothing.
+    The caller is not authorized, so only a small body with a Content-Length is read.
+    """
+    request = call.http_request
+    query = {name: request.args.get(name, "").split(",") for name in _PROJECT_FIELDS}
+    slug = _find_slug(query)
+    if slug is not None or not request.content_length:
+        return slug
+    try:
+        body = orjson.loads(call.raw_body or read_bytes(request, SMALL_BODY_BYTES))
+    except (RestanteError, orjson.JSONDecodeError):
+        return None
+    nested = body.get("events", body.get("event")) if isinstance(body, dict) else None
+    return _find_slug(body) or _find_slug(_first(nested))
+
+
+def _find_slug(fields: object) -> str | None:
+    if not isinstance(fields, dict):
+        return None
+    values = (_first(fields.get(name)) for name in _PROJECT_FIELDS)
+    return next((v for v in values if isinstance(v, str) and SLUG.fullmatch(v)), None)
+
+
+def _first(value: object) -> object:
+    return value[0] if isinstance(value, list) and value else value

@@ -12,10 +12,9 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
+from blueprints.console.common import current_user, permission_required
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.guard import permission_required
 from blueprints.console.common.responses import MAX_URL_LENGTH, safe_next_url
-from blueprints.console.common.user import current_user
 from restante.ids import Prefix
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, search_errors
@@ -171,12 +170,11 @@ def _iter_groups(
             named = search_by_name(session, admin, prefix, query, limit=limit)
             links = [Result(_build_url(Location(prefix, each.id)), each.name) for each in named]
             yield _PAGES[prefix].title, links
+    titles = values.titles.items()
+    yield "Event titles", [Result(_build_url(Location(Prefix.EVENT, i)), t) for i, t in titles]
     for field, (title, endpoint) in _EVENT_VALUES.items():
-        path = url_for(endpoint)
-        yield (
-            title,
-            [Result(with_query(path, {field: value}), value) for value in values.by_field[field]],
-        )
+        path, found = url_for(endpoint), values.by_field[field]
+        yield title, [Result(with_query(path, {field: value}), value) for value in found]
     if current_user.can(Permission.QUARANTINE_READ):
         errors = search_errors(session, admin, query, limit=limit)
         yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]

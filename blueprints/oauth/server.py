@@ -11,14 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from authlib.integrations.flask_oauth2 import AuthorizationServer
-from authlib.oauth2 import OAuth2Error
-from authlib.oauth2.rfc6749 import (
-    InvalidClientError,
-    InvalidGrantError,
-    InvalidScopeError,
-    OAuth2Request,
-    UnsupportedGrantTypeError,
-)
+from authlib.oauth2 import OAuth2Error, rfc6749
 from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload, OAuth2Payload
 from flask import Response, g, request
 from sqlalchemy.orm import Session
@@ -36,9 +29,10 @@ from restante.permissions.token_scopes import InvalidScope
 from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"
+AUTHENTICATION_FAILED = "Client authentication failed. Check the client ID and credentials."
 
 
-AuthlibRequest = OAuth2Request[clients.AuthlibClient, Any]
+AuthlibRequest = rfc6749.OAuth2Request[clients.AuthlibClient, Any]
 
 
 class _Request(AuthlibRequest):
@@ -103,7 +97,7 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
     ) -> clients.AuthlibClient:
         """Authenticate the client. Unknown clients and wrong or missing credentials get one error."""
         issuer = app_state().settings.public_url
-        session, credentials = current_session(), clients.read_credentials(request)
+        session, credentials = current_session(), clients.read_credentials()
         audiences = (issuer, issuer + TOKEN_PATH)
         known = find_login_client(session, credentials.claimed_id or "")
         client = None
@@ -116,17 +110,14 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
             audiences_here = (*audiences, oauth_request.uri)
             client = browser_clients.authenticate(session, known, oauth_request, audiences_here)
         if client is None:
-            raise InvalidClientError(
-                "Client authentication failed. Check the client ID and credentials.",
-                status_code=401,
-            )
+            raise rfc6749.InvalidClientError(AUTHENTICATION_FAILED, status_code=401)
         oauth_request.client = client
         return client
 
     def get_token_grant(self, oauth_request: AuthlibRequest) -> Any:
         supported = self.grant_types
         if oauth_request.payload.grant_type not in supported:
-            error = UnsupportedGrantTypeError(oauth_request.payload.grant_type)
+            error = rfc6749.UnsupportedGrantTypeError(oauth_request.payload.grant_type)
             error.description = (
                 f"The grant type is not supported. Use one of: {', '.join(supported)}."
             )
@@ -137,6 +128,12 @@ class _Server(AuthorizationServer[clients.AuthlibClient, Any]):
         if error.redirect_uri:
             return super().handle_error_response(oauth_request, error)
         return _handle_oauth_error(error)
+
+
+def to_oauth_error(error: InvalidScope | InvalidTarget) -> OAuth2Error:
+    """Convert an error of the engine to its equivalent in authlib."""
+    kind = rfc6749.InvalidScopeError if isinstance(error, InvalidScope) else InvalidTargetError
+    return kind(error.detail)
 
 
 def current_session() -> Session:
@@ -152,10 +149,11 @@ def read_resource() -> Audience | None:
 
 def handle_oauth_request(work: Callable[[], Response], *required: str) -> Response:
     """Validate the form and its `required` parameters, then run `work` in one transaction."""
-    error_response = clients.reject_invalid_form(*required)
-    if error_response is not None:
-        return error_response
-    attempt = clients.build_attempt(request)
+    if request.method != "POST":
+        return clients.reject_method()
+    if description := clients.find_form_error(*required):
+        return clients.oauth_error("invalid_request", description)
+    attempt = clients.build_attempt()
     if attempt.client and "client_assertion" in request.form:
         browser_clients.refresh_keys(attempt.client)
 
@@ -165,13 +163,11 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
             return work()
         except AgentDisabled:
             text = "The agent is disabled. This login works again when a tenant admin enables it."
-            response = _handle_oauth_error(InvalidGrantError(text))
+            response = _handle_oauth_error(rfc6749.InvalidGrantError(text))
             response.headers["Retry-After"] = "60"  # Tells the SDK to keep the login.
             return response
-        except InvalidScope as error:
-            return _handle_oauth_error(InvalidScopeError(error.detail))
-        except InvalidTarget as error:
-            return _handle_oauth_error(InvalidTargetError(error.detail))
+        except (InvalidScope, InvalidTarget) as error:
+            return _handle_oauth_error(to_oauth_error(error))
         except RateLimited as error:
             return clients.render_rate_limit(error)
 
@@ -191,12 +187,12 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
 
 def _handle_oauth_error(error: OAuth2Error) -> Response:
     """Convert an OAuth error to a response, counting and auditing it as its type requires."""
-    session, attempt = current_session(), clients.build_attempt(request)
+    session, attempt = current_session(), clients.build_attempt()
     text = error.description or "The server rejected the request."
     if error.error == "invalid_client":
         reason = "client authentication failed"
         denials.record_token_denial(session, attempt.client, reason, audit=attempt.audit)
-        if clients.read_credentials(request).method is not clients.ClientAuthMethod.NONE:
+        if clients.read_credentials().method is not clients.ClientAuthMethod.NONE:
             denials.count_wrong_secret(session, attempt)
         return clients.oauth_error(error.error, text, 401, WWW_Authenticate=clients.BASIC_CHALLENGE)
     if error.error == "invalid_grant":

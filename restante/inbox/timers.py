@@ -38,15 +38,16 @@ def run_due(
     recipient_id: bytes,
     *,
     nowait: bool = False,
+    rounds: int = MAX_ROUNDS,
     on_locked: Callable[[bytes], None] | None = None,
 ) -> int:
-    """Run the due timers of one inbox, and return how many events changed.
+    """Run up to `rounds` batches of one inbox's due timers, and return how many events changed.
 
     With `nowait`, scheduled events are left for the next run if a publisher has locked the inbox.
     `on_locked` then receives the inbox's id.
     """
     moved = 0
-    for _ in range(MAX_ROUNDS):
+    for _ in range(rounds):
         appended, has_more = _append_scheduled(
             session, recipient_id, nowait=nowait, on_locked=on_locked
         )

@@ -1,35 +1,46 @@
-"""The `list` commands for tenants, projects, agents, services and members, and related commands."""
+"""The commands that create, list and update tenants, projects, agents and services, and list members."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import click
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
+from restante.accounts.agents import create_agent
 from restante.accounts.clients import find_client, list_clients
+from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import get_grants
-from restante.accounts.names import resolve_agent_id
-from restante.accounts.projects import change_project, list_projects
-from restante.accounts.tenants import TenantSummary, load_tenant_page
-from restante.errors import NotFound
+from restante.accounts.names import check_name, resolve_agent_id
+from restante.accounts.projects import change_project, create_project, list_projects, load_projects
+from restante.accounts.services import create_service
+from restante.accounts.tenants import (
+    TenantSummary,
+    create_tenant,
+    find_tenant,
+    get_tenant,
+    load_tenant_page,
+)
+from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.members.manage import list_members, list_platform_admins
 from restante.models.accounts import Client, ClientStatus, OnQuarantine, PrincipalKind, Project
 from restante.models.members import Member
+from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
-from restante.storage.pagination import Page
-from restante_server.cli.base import (
-    TENANT_HELP,
-    command,
-    pagination_options,
-    select_given,
-    tenant_option,
+from restante_server.cli import base
+from restante_server.cli.if_missing import describe_creation, get_or_create, print_creation
+from restante_server.cli.output import (
+    format_cell,
+    print_notice,
+    print_page,
+    print_result,
+    serialize_fields,
 )
-from restante_server.cli.output import format_cell, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
-from restante_server.cli.transactions import run, run_as_admin, select_tenant
+from restante_server.cli.transactions import command_audit_context, run, run_as_admin, select_tenant
 from restante_server.escaping import escape_unprintable
 
 A2A_HELP = (
@@ -45,12 +56,23 @@ _UNSET_LIMITS = {
 status_option = click.option(
     "--status",
     type=click.Choice([status.value for status in ClientStatus]),
+    callback=lambda _context, _option, text: text and ClientStatus(text),
     help="List only clients with this status. By default, removed clients are omitted.",
+)
+GRANT_HELP = (
+    "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. The "
+    f"actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. You can change the "
+    "scopes later with `restante agent grant` and `restante agent revoke`."
+)
+SCOPE_HELP = (
+    "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
+    f"any of {', '.join(TenantScope)}. Repeat the option for more scopes. You cannot change the "
+    "scopes later."
 )
 
 
-@command("list")
-@pagination_options
+@base.command("list")
+@base.pagination_options
 def list_all_tenants(**paging: Any) -> None:
     """List tenants, sorted by name.
 
@@ -60,19 +82,19 @@ def list_all_tenants(**paging: Any) -> None:
     print_page("tenants", page.map(_serialize_tenant), ("tenant_id", "name", "status", "agents"))
 
 
-@command("list")
-@tenant_option
-@pagination_options
+@base.command("list")
+@base.tenant_option
+@base.pagination_options
 def list_tenant_projects(tenant: str, **paging: Any) -> None:
     """List a tenant's projects, sorted by slug."""
     page = run_as_admin(tenant, list_projects, **paging).map(_serialize_project)
     print_page("projects", page, ("project_id", "slug", "keep_payload_seconds"))
 
 
-@command(
+@base.command(
     "update", examples=["restante project update --tenant acme shop\n--keep-payload-seconds 86400"]
 )
-@tenant_option
+@base.tenant_option
 @click.argument("slug")
 @click.option(
     "--keep-payload-seconds",
@@ -109,7 +131,7 @@ def update_project(
 
     Settings that you omit stay unchanged.
     """
-    changes = select_given(options)
+    changes = base.select_given(options)
     if backoff:
         changes["backoff"] = {"base_seconds": backoff[0], "max_seconds": backoff[1]}
     if reset_retries:
@@ -129,18 +151,18 @@ def update_project(
     print_result(_serialize_project(updated), f"Updated project {updated.slug}.")
 
 
-@command("list")
-@tenant_option
+@base.command("list")
+@base.tenant_option
 @status_option
-@pagination_options
-def list_agents(tenant: str, status: str | None, **paging: Any) -> None:
+@base.pagination_options
+def list_agents(tenant: str, **options: Any) -> None:
     """List a tenant's agents, sorted by name. Secrets are never shown."""
-    page = _list_clients(tenant, PrincipalKind.AGENT, status, **paging).map(_serialize_agent)
-    print_page("agents", page, ("agent_id", "name", "status", "last_seen_at"))
+    page = run_as_admin(tenant, list_clients, PrincipalKind.AGENT, **options)
+    print_page("agents", page.map(_serialize_agent), ("agent_id", "name", "status", "last_seen_at"))
 
 
-@command("show", examples=["restante agent show --tenant acme packer"])
-@tenant_option
+@base.command("show", examples=["restante agent show --tenant acme packer"])
+@base.tenant_option
 @click.argument("agent")
 def show_agent(tenant: str, agent: str) -> None:
     """Show an agent's status, scopes and limits.
@@ -163,8 +185,8 @@ def show_agent(tenant: str, agent: str) -> None:
     print_result(data, *lines)
 
 
-@command("update", examples=["restante agent update --tenant acme packer --a2a"])
-@tenant_option
+@base.command("update", examples=["restante agent update --tenant acme packer --a2a"])
+@base.tenant_option
 @click.argument("agent")
 @click.option("--a2a/--no-a2a", default=None, help=A2A_HELP)
 @click.option(
@@ -188,7 +210,7 @@ def update_agent(tenant: str, agent: str, **options: Any) -> None:
 
     AGENT is the agent's name or ID. Settings that you omit stay unchanged.
     """
-    changes = select_given(options)
+    changes = base.select_given(options)
     if changes.pop("no_answered_by"):
         if "answered_by" in changes:
             raise click.UsageError("Pass either --answered-by or --no-answered-by.")
@@ -229,20 +251,20 @@ def build_a2a_urls(agent_id: str) -> dict[str, str]:
     return {"a2a_url": endpoint, "card_url": f"{endpoint}/.well-known/agent-card.json"}
 
 
-@command("list")
-@tenant_option
+@base.command("list")
+@base.tenant_option
 @status_option
-@pagination_options
-def list_services(tenant: str, status: str | None, **paging: Any) -> None:
+@base.pagination_options
+def list_services(tenant: str, **options: Any) -> None:
     """List a tenant's services, sorted by name. Secrets are never shown."""
-    page = _list_clients(tenant, PrincipalKind.SERVICE, status, **paging).map(_serialize_client)
-    print_page("services", page, ("service_id", "name", "status"))
+    page = run_as_admin(tenant, list_clients, PrincipalKind.SERVICE, **options)
+    print_page("services", page.map(_serialize_client), ("service_id", "name", "status"))
 
 
-@command("list")
-@click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
+@base.command("list")
+@click.option("--tenant", metavar="TENANT", help=base.TENANT_HELP)
 @click.option("--platform", is_flag=True, help="List the platform admins, who have no tenant.")
-@pagination_options
+@base.pagination_options
 def print_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     """List a tenant's members or the platform admins."""
     if platform:
@@ -250,7 +272,7 @@ def print_members(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     else:
         page = run_as_admin(select_tenant(tenant), list_members, **paging)
     columns = ("member_id", "email", "role", "status", "signed_in_at")
-    print_page("members", page.map(_serialize_member), columns, "members")
+    print_page("members", page.map(_serialize_member), columns)
 
 
 def get_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
@@ -261,13 +283,6 @@ def get_agent(session: Session, admin: AdminCaller, reference: str) -> Client:
             f"No agent in this tenant has the ID or name {reference!r}. Run `restante agent list`."
         )
     return found
-
-
-def _list_clients(
-    tenant: str, kind: PrincipalKind, status: str | None, **paging: Any
-) -> Page[Client]:
-    wanted = None if status is None else ClientStatus(status)
-    return run_as_admin(tenant, list_clients, kind, status=wanted, **paging)
 
 
 def _serialize_tenant(summary: TenantSummary) -> dict[str, Any]:
@@ -297,3 +312,152 @@ def _serialize_member(item: tuple[Member, int]) -> dict[str, Any]:
 def _serialize_agent(client: Client) -> dict[str, Any]:
     names = ("description", "paused", "capabilities", "a2a", "last_seen_at")
     return _serialize_client(client) | serialize_fields(client, *names)
+
+
+@base.command("create", examples=["restante tenant create acme"])
+@click.argument("name")
+@click.option(
+    "--unsigned-ok",
+    is_flag=True,
+    help="Allow this tenant's agents to call the API without HTTP message signatures (RFC 9421).",
+)
+@base.if_missing_option
+def tenant_create(name: str, *, unsigned_ok: bool, if_missing: bool) -> None:
+    """Create a tenant called NAME."""
+    found, is_new = get_or_create(
+        lambda s: find_tenant(s, check_name(name)),
+        lambda s: create_tenant(
+            s, name, require_signatures=not unsigned_ok, audit=command_audit_context()
+        ),
+        if_missing=if_missing,
+    )
+    tenant_id = encode_id(Prefix.TENANT, found.id)
+    text = describe_creation("tenant", name, tenant_id, is_new=is_new)
+    print_creation({"tenant_id": tenant_id}, text, is_new=is_new)
+
+
+@base.command("create", examples=["restante project create --tenant acme shop"])
+@base.tenant_option
+@click.argument("slug")
+@base.if_missing_option
+def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
+    """Create a project in a tenant.
+
+    SLUG is the project's name in scopes and events. It can have up to 64 letters, digits, hyphens
+    and underscores.
+    """
+    found, is_new = get_or_create(
+        lambda s: load_projects(s, get_tenant(s, tenant).id).get(slug),
+        lambda s: create_project(s, get_tenant(s, tenant).id, slug, audit=command_audit_context()),
+        if_missing=if_missing,
+    )
+    project_id = encode_id(Prefix.PROJECT, found.id)
+    text = describe_creation("project", slug, project_id, is_new=is_new)
+    print_creation({"project_id": project_id}, text, is_new=is_new)
+
+
+@base.command(
+    "create",
+    examples=[
+        (
+            "restante agent create --tenant acme --name packer\n"
+            "--grant agent:shop:read --grant agent:shop:claim"
+        )
+    ],
+)
+@base.tenant_option
+@click.option(
+    "--name", required=True, metavar="NAME", help="The agent's name, unique in the tenant."
+)
+@click.option("--grant", "grants", multiple=True, metavar="SCOPE", help=GRANT_HELP)
+@click.option(
+    "--capability",
+    "capabilities",
+    multiple=True,
+    metavar="NAME",
+    help="A capability of the agent, such as translate. Assignments can require a capability. "
+    "Repeat the option to add more.",
+)
+@click.option(
+    "--description",
+    metavar="TEXT",
+    help="What the agent does, in at most 1,000 characters. Other agents see it in the directory.",
+)
+@click.option("--a2a", is_flag=True, help=A2A_HELP)
+@base.if_missing_option
+def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) -> None:
+    """Create an agent and print its credentials.
+
+    The client secret is shown only once.
+    """
+
+    def create(session: Session) -> EnrolledClient:
+        tenant_id = get_tenant(session, tenant).id
+        return create_agent(session, tenant_id, name=name, audit=command_audit_context(), **options)
+
+    found, is_new = get_or_create(
+        _build_finder(tenant, PrincipalKind.AGENT, name), create, if_missing=if_missing
+    )
+    a2a = found.a2a if isinstance(found, Client) else options["a2a"]
+    _print_client(found, **(build_a2a_urls(found.public_id) if a2a else {}))
+    if is_new and not options["grants"]:
+        print_notice(
+            "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
+            "with `restante agent grant`."
+        )
+
+
+@base.command(
+    "create",
+    examples=["restante service create --tenant acme --name checkout\n--scope agent:shop:publish"],
+)
+@base.tenant_option
+@click.option(
+    "--name", required=True, metavar="NAME", help="The service's name, unique in the tenant."
+)
+@click.option("--scope", "scopes", multiple=True, required=True, metavar="SCOPE", help=SCOPE_HELP)
+@base.if_missing_option
+def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missing: bool) -> None:
+    """Create a service and print its credentials.
+
+    The client secret is shown only once.
+    """
+    found, _ = get_or_create(
+        _build_finder(tenant, PrincipalKind.SERVICE, name),
+        lambda s: create_service(
+            s, get_tenant(s, tenant).id, name=name, scopes=scopes, audit=command_audit_context()
+        ),
+        if_missing=if_missing,
+    )
+    _print_client(found)
+
+
+def _build_finder(
+    tenant: str, kind: PrincipalKind, name: str
+) -> Callable[[Session], Client | None]:
+    def find(session: Session) -> Client | None:
+        found = find_client(session, get_tenant(session, tenant).id, kind, check_name(name))
+        if found is not None and found.status is ClientStatus.REMOVED:
+            raise ValidationFailed(
+                f"The name {name!r} belongs to a removed {kind} and cannot be reused. Choose another "
+                "name."
+            )
+        return found
+
+    return find
+
+
+def _print_client(found: Client | EnrolledClient, **urls: str) -> None:
+    data = {f"{found.kind}_id": found.public_id, **urls, "client_id": found.public_id}
+    if isinstance(found, Client):
+        text = describe_creation(found.kind, found.name, found.public_id, is_new=False)
+        print_creation(data, text, is_new=False)
+        return
+    data["client_secret"] = found.client_secret
+    print_creation(data, format_credentials(data), is_new=True)
+
+
+def format_credentials(fields: dict[str, str]) -> str:
+    """Format the fields of a new secret as aligned lines, with a reminder to save it."""
+    lines = [f"{name + ':':<15}{value}" for name, value in fields.items()]
+    return "\n".join([*lines, "Save the secret now. It will not be shown again."])

@@ -63,30 +63,25 @@ class Command(click.Command):
         try:
             return super().invoke(ctx)
         except SettingsError as error:
-            raise click.ClickException("\n       ".join(error.errors)) from None
+            message = "\n       ".join(error.errors)
         except ValidationFailed as error:
             field_errors = error.members.get("errors", [])
-            raise click.ClickException(
-                "; ".join(f"{_name_parameter(f['pointer'])}: {f['detail']}" for f in field_errors)
-                or error.detail
-            ) from None
+            problems = (f"{_name_parameter(f['pointer'])}: {f['detail']}" for f in field_errors)
+            message = "; ".join(problems) or error.detail
         except RestanteError as error:
             cause = error.__cause__
             reason = f" The database said: {cause.orig}" if isinstance(cause, DBAPIError) else ""
-            raise click.ClickException(
-                escape_unprintable(error.detail + reason, keep="\n")
-            ) from None
+            message = escape_unprintable(error.detail + reason, keep="\n")
         except UnicodeEncodeError:
-            raise click.ClickException("An argument or a variable is not valid UTF-8.") from None
+            message = "An argument or a variable is not valid UTF-8."
         except OSError as error:
             if error.filename is None:
                 raise
-            raise click.ClickException(f"Cannot use {error.filename}: {error.strerror}.") from None
+            message = f"Cannot use {error.filename}: {error.strerror}."
         except DBAPIError as error:
-            raise click.ClickException(
-                f"The database returned an error: {error.orig}. Run `restante doctor` to check the "
-                "database."
-            ) from None
+            remedy = "Run `restante doctor` to check the database."
+            message = f"The database returned an error: {error.orig}. {remedy}"
+        raise click.ClickException(message)
 
 
 class Group(SuggestingGroup):
@@ -166,6 +161,11 @@ def tenant_option(callback: Callback) -> Callback:
 json_option = click.option("--json", is_flag=True, help="Print the result as a JSON object.")
 """Every command gets this as its last option, unless the command places it elsewhere."""
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
+if_missing_option = click.option(
+    "--if-missing",
+    is_flag=True,
+    help="If it already exists, leave it unchanged, print no secret and exit with status 0.",
+)
 pagination_options = combine_options(
     click.option(
         "--limit",

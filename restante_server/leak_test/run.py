@@ -13,12 +13,7 @@ from sqlalchemy import Engine
 from restante.errors import RestanteError
 from restante_server.leak_test import inbox_checks, schema_checks
 from restante_server.leak_test.crash_checks import CrashPlan, check_no_loss
-from restante_server.leak_test.sandbox import (
-    CheckResult,
-    GuaranteeViolated,
-    Sandbox,
-    create_sandbox,
-)
+from restante_server.leak_test.sandbox import GuaranteeViolated, Sandbox, create_sandbox, expect
 
 CHECKS: dict[str, Callable[[Sandbox], str]] = {
     "unique_idempotency": schema_checks.check_unique_idempotency,
@@ -30,6 +25,15 @@ CHECKS: dict[str, Callable[[Sandbox], str]] = {
     "replay": inbox_checks.check_redrive,
     "quarantine_is_kept": inbox_checks.check_quarantine_is_kept,
 }
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The result of one check. `detail` says what was tested, or what went wrong."""
+
+    name: str
+    ok: bool
+    detail: str
 
 
 @dataclass
@@ -89,8 +93,5 @@ def _check_deletions(deletions: schema_checks.DeletionMonitor) -> str:
         raise GuaranteeViolated(
             f"a statement deleted a quarantined event: {deletions.violations[0]}"
         )
-    if not deletions.checked:
-        raise GuaranteeViolated(
-            "retention did not run, so there were no DELETE statements to check"
-        )
+    expect(deletions.checked, "retention did not run, so there were no DELETE statements to check")
     return f"none of {deletions.checked} DELETE statements touched a quarantined event"

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from blueprints.console.common import current_user, forms, permission_required, render_form
 from restante.errors import ValidationFailed
 from restante.members import manage
 from restante.members.links import MemberDisabled
@@ -27,10 +24,7 @@ RECOVERY_UNAVAILABLE = (
     "Recovery links are turned off, because this server uses an identity provider. Recover the "
     "account at the provider."
 )
-ALREADY_CREATED = (
-    "You created a recovery link a moment ago, and a link is shown only once. If you did not copy "
-    "it, create another link."
-)
+ALREADY_CREATED = "The link was already created. If you did not copy it, create another link."
 ROLE_DESCRIPTIONS = {
     Role.OPERATOR: "Can view the tenant's agents and events, and redrive, discard or cancel events.",
     Role.TENANT_ADMIN: "Has all operator permissions. Can also manage agents, scopes, credentials, "
@@ -40,17 +34,10 @@ ROLE_DESCRIPTIONS = {
 
 @blueprint.get("/members")
 @permission_required(Permission.MEMBERS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of members, sorted by email address."""
-    page = manage.list_members(
-        session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
-    )
-    return render_template(
-        "console/access/members.html",
-        members=page.items,
-        page_token=page.next_token,
-        roles_from_groups=_roles_come_from_groups(),
-    )
+    page = manage.list_members(session, current_user.admin, **forms.paging(PAGE_SIZE))
+    return render_template("console/access/members.html", page=page)
 
 
 @blueprint.get("/members/invite")
@@ -64,11 +51,14 @@ def new(session: Session) -> Response:
 @permission_required(Permission.MEMBERS_WRITE, sudo_label="Invite member")
 def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
+    if member_id := forms.previous_result(session):
+        return _report_existing_link(member_id)
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
         member, secret = manage.invite_member(session, current_user.admin, email=email, role=role)
     except ValidationFailed as error:
-        return _render_form(FormError(errors=field_errors(error)))
+        return _render_form(forms.FormError(errors=forms.field_errors(error)))
+    forms.save_result(session, member.public_id)
     return _render_link(session, member, secret)
 
 
@@ -92,15 +82,15 @@ def reinvite(session: Session, member_id: str) -> ResponseReturnValue:
 def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValue:
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
-        return _render_member(session, member_id, FormError(RECOVERY_UNAVAILABLE, status=409))
+        return _render_member(session, member_id, forms.FormError(RECOVERY_UNAVAILABLE, status=409))
     manage.read_member(session, current_user.admin, member_id)
-    if previous_result(session) is not None:
-        return _render_member(session, member_id, FormError(ALREADY_CREATED, status=409))
+    if forms.previous_result(session) is not None:
+        return _report_existing_link(member_id)
     try:
         member, secret = manage.create_recovery_link(session, current_user.admin, member_id)
     except MemberDisabled as error:
-        return _render_member(session, member_id, FormError(error.detail, status=409))
-    save_result(session, member.id)
+        return _render_member(session, member_id, forms.FormError(error.detail, status=409))
+    forms.save_result(session, member_id)
     return _render_link(session, member, secret, is_recovery=True)
 
 
@@ -109,7 +99,7 @@ def create_recovery_link(session: Session, member_id: str) -> ResponseReturnValu
 def revoke_passkeys(session: Session, member_id: str) -> Response:
     """Remove all of a member's passkeys, and end their sessions."""
     manage.revoke_member_passkeys(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/role")
@@ -120,10 +110,12 @@ def set_role(session: Session, member_id: str) -> Response:
     try:
         manage.set_member_role(session, current_user.admin, member_id, role)
     except ValidationFailed as error:
-        return _render_member(session, member_id, FormError(field_errors(error)["role"]))
+        return _render_member(
+            session, member_id, forms.FormError(forms.field_errors(error)["role"])
+        )
     except manage.LastAdmin as error:
-        return _render_member(session, member_id, FormError(error.detail, status=409))
-    return _redirect_to_member(member_id)
+        return _render_member(session, member_id, forms.FormError(error.detail, status=409))
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/disable")
@@ -133,10 +125,10 @@ def disable(session: Session, member_id: str) -> Response:
     try:
         manage.disable_member(session, current_user.admin, member_id)
     except manage.LastAdmin as error:
-        return _render_member(session, member_id, FormError(error.detail, status=409))
+        return _render_member(session, member_id, forms.FormError(error.detail, status=409))
     if request.form.get("revoke_logins") == "yes":
         manage.revoke_logins_approved_by(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/logins/revoke")
@@ -144,7 +136,7 @@ def disable(session: Session, member_id: str) -> Response:
 def revoke_logins(session: Session, member_id: str) -> Response:
     """Revoke all device logins that the member approved."""
     manage.revoke_logins_approved_by(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/enable")
@@ -152,7 +144,7 @@ def revoke_logins(session: Session, member_id: str) -> Response:
 def enable(session: Session, member_id: str) -> Response:
     """Enable a disabled member."""
     manage.enable_member(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/sessions/end")
@@ -160,15 +152,16 @@ def enable(session: Session, member_id: str) -> Response:
 def end_sessions(session: Session, member_id: str) -> Response:
     """End all of a member's sessions."""
     manage.end_member_sessions(session, current_user.admin, member_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 @blueprint.post("/members/<member_id>/sessions/<session_id>/end")
 @permission_required(Permission.MEMBERS_DISABLE)
+@forms.submit_once
 def end_session(session: Session, member_id: str, session_id: str) -> Response:
     """End one of a member's sessions."""
     manage.end_member_session(session, current_user.admin, member_id, session_id)
-    return _redirect_to_member(member_id)
+    return redirect(url_for(".show", member_id=member_id), 303)
 
 
 def _describe_permissions(role: Role) -> list[str]:
@@ -177,29 +170,30 @@ def _describe_permissions(role: Role) -> list[str]:
     return [description.partition(" (a service ")[0] for description in descriptions]
 
 
-def _redirect_to_member(member_id: str) -> Response:
+def _report_existing_link(member_id: str) -> Response:
+    flash(ALREADY_CREATED, "info")
     return redirect(url_for(".show", member_id=member_id), 303)
 
 
-def _roles_come_from_groups() -> bool:
-    """Return whether the identity provider's groups decide the roles."""
-    return bool(app_state().settings.oidc_groups)
+@blueprint.context_processor
+def _describe_roles() -> dict[str, object]:
+    """Tell every page what the roles mean, and whether the identity provider's groups decide them."""
+    from_groups = bool(app_state().settings.oidc_groups)
+    return {"role_descriptions": ROLE_DESCRIPTIONS, "roles_from_groups": from_groups}
 
 
-def _render_form(error: FormError | None = None) -> Response:
+def _render_form(error: forms.FormError | None = None) -> Response:
     return render_form(
         "console/access/member_invite.html",
         error=error,
         email=request.form.get("email", "")[:254],
         role=request.form.get("role", Role.OPERATOR.value),
-        role_descriptions=ROLE_DESCRIPTIONS,
-        roles_from_groups=_roles_come_from_groups(),
     )
 
 
 def _render_link(
     session: Session, member: Member, secret: str, *, is_recovery: bool = False
-) -> ResponseReturnValue:
+) -> str:
     return render_template(
         "console/access/member_link.html",
         member=member,
@@ -209,7 +203,9 @@ def _render_link(
     )
 
 
-def _render_member(session: Session, member_id: str, error: FormError | None = None) -> Response:
+def _render_member(
+    session: Session, member_id: str, error: forms.FormError | None = None
+) -> Response:
     admin = current_user.admin
     member = manage.read_member(session, admin, member_id)
     allowed = _describe_permissions(member.role)
@@ -224,8 +220,6 @@ def _render_member(session: Session, member_id: str, error: FormError | None = N
         logins=logins[:MAX_LOGINS_SHOWN],
         more_logins=len(logins) > MAX_LOGINS_SHOWN,
         may_approve=role_allows(member.role, Permission.DEVICES_APPROVE),
-        role_descriptions=ROLE_DESCRIPTIONS,
-        roles_from_groups=_roles_come_from_groups(),
         permissions=allowed,
         denied=[text for text in _describe_permissions(Role.TENANT_ADMIN) if text not in allowed],
         last_admin=manage.is_last_admin(session, admin, member),

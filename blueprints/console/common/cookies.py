@@ -10,8 +10,10 @@ import hashlib
 import hmac
 import secrets
 from datetime import timedelta
+from typing import Any
 
-from flask import Request
+from flask import Flask, Request, request
+from flask.sessions import SecureCookieSession, SecureCookieSessionInterface, SessionMixin
 from werkzeug import Response
 
 from restante_server.extensions import app_state
@@ -27,7 +29,7 @@ THEMES = ("light", "dark")
 _MAX_COOKIE_LENGTH = 200
 
 
-def read_cookie(request: Request, name: str, *, max_length: int = _MAX_COOKIE_LENGTH) -> str | None:
+def read_cookie(name: str, *, max_length: int = _MAX_COOKIE_LENGTH) -> str | None:
     """Return the cookie's value, or None if it is missing, empty or too long to be ours."""
     value = request.cookies.get(cookie_name(name), "")
     return value if value and len(value) <= max_length else None
@@ -38,26 +40,18 @@ def set_cookie(
 ) -> None:
     """Set a cookie. Without `max_age` it lasts until the browser closes."""
     response.set_cookie(
-        cookie_name(name),
-        value,
-        max_age=max_age,
-        path="/",
-        secure=is_https(),
-        httponly=True,
-        samesite="Lax",
+        cookie_name(name), value, max_age=max_age, secure=is_https(), httponly=True, samesite="Lax"
     )
 
 
 def delete_cookie(response: Response, name: str) -> None:
     """Tell the browser to delete a cookie."""
-    response.delete_cookie(
-        cookie_name(name), path="/", secure=is_https(), httponly=True, samesite="Lax"
-    )
+    response.delete_cookie(cookie_name(name), secure=is_https(), httponly=True, samesite="Lax")
 
 
-def new_visitor_token() -> str:
-    """Return a value for the visitor cookie, which ties a sign-in form to one browser."""
-    return secrets.token_urlsafe(24)
+def get_visitor_token() -> str:
+    """Return the visitor cookie's value or a new one. It ties a sign-in form to one browser."""
+    return read_cookie(VISITOR_COOKIE) or secrets.token_urlsafe(24)
 
 
 def csrf_token(cookie: str) -> str:
@@ -65,9 +59,9 @@ def csrf_token(cookie: str) -> str:
     return hmac.new(cookie.encode(), b"csrf", hashlib.sha256).hexdigest()
 
 
-def find_theme(request: Request) -> str | None:
+def find_theme() -> str | None:
     """Return `light` or `dark`, or None to follow the operating system."""
-    theme = read_cookie(request, THEME_COOKIE)
+    theme = read_cookie(THEME_COOKIE)
     return theme if theme in THEMES else None
 
 
@@ -79,3 +73,33 @@ def is_https() -> bool:
 def cookie_name(name: str) -> str:
     """Return the name under which the browser stores a cookie."""
     return f"__Host-{name}" if is_https() else name
+
+
+class FlashSessionInterface(SecureCookieSessionInterface):
+    """Flask's session cookie, which holds only the messages of `flash`. Sign-ins are database rows.
+
+    This gives the cookie the attributes of the console's other cookies, and spares the API its cost.
+    """
+
+    def open_session(self, app: Flask, request: Request) -> SecureCookieSession | None:
+        if FLASH_COOKIE not in request.environ.get("HTTP_COOKIE", ""):
+            return SecureCookieSession()
+        return super().open_session(app, request)
+
+    def save_session(self, app: Flask, session: SessionMixin, response: Any) -> None:
+        # A view flashes its success before the commit, which can still fail.
+        if session.modified and (request.method == "GET" or response.status_code < 400):
+            # Flask-Login's keys must not reach the browser, because a cookie cannot be revoked.
+            for key in session.keys() - {"_flashes"}:
+                del session[key]
+            if session or self.get_cookie_name(app) in request.cookies:
+                super().save_session(app, session, response)
+
+    def get_cookie_name(self, app: Flask) -> str:
+        return cookie_name(FLASH_COOKIE)
+
+    def get_cookie_secure(self, app: Flask) -> bool:
+        return is_https()
+
+    def get_cookie_samesite(self, app: Flask) -> str:
+        return "Lax"

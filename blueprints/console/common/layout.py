@@ -6,22 +6,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from flask import Blueprint, g, request, url_for
+from flask import Blueprint, g, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api_common.call import request_id
-from blueprints.console.common import responses
-from blueprints.console.common.cookies import (
-    SESSION_COOKIE,
-    THEME_COOKIE,
-    THEMES,
-    csrf_token,
-    delete_cookie,
-    find_theme,
-    read_cookie,
-    set_cookie,
-)
+from blueprints.console.common import cookies, responses
 from blueprints.console.common.forms import new_form_key
 from blueprints.console.common.guard import login_required
 from blueprints.console.common.user import current_user, is_local_demo
@@ -104,12 +94,10 @@ _SECTIONS = {
     "erasure": "inboxes",
     "leases": "inboxes",
     "new_agent": "inboxes",
-    "retries": "inboxes",
     "amend": "quarantine",
     "jobs": "quarantine",
     "redrive": "quarantine",
     "question_inboxes": "questions",
-    "source_secrets": "sources",
 }
 """The navigation item that a blueprint's pages highlight, if it is not named like the blueprint."""
 
@@ -118,7 +106,7 @@ def build_template_context() -> dict[str, Any]:
     """Return the variables of every console template. A view's own variables take precedence."""
     context: dict[str, Any] = {
         "request_id": request_id(request),
-        "theme": find_theme(request),
+        "theme": cookies.find_theme(),
         "error": None,
         "field": None,
         "errors": {},
@@ -129,7 +117,7 @@ def build_template_context() -> dict[str, Any]:
     return {
         **context,
         **(_load_layout(db.session()) if db.session().in_transaction() else {}),
-        "csrf": csrf_token(read_cookie(request, SESSION_COOKIE) or ""),
+        "csrf": cookies.csrf_token(cookies.read_cookie(cookies.SESSION_COOKIE) or ""),
         "form_key": new_form_key(),
         "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],
         "section": _SECTIONS.get(name, name),
@@ -176,16 +164,14 @@ def load_badges(session: Session) -> dict[str, Any]:
     quarantined = count_quarantined(session, admin)
     can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
+    questions = count_open(session, current_user.member)
+    unroutable = count_unroutable(session, admin)
     return {
         "badges": {
             "quarantine": Badge(quarantined, COUNT_CAP, "event" if quarantined == 1 else "events"),
-            "questions": Badge(
-                count_open(session, current_user.member), QUESTION_COUNT_CAP, "open"
-            ),
+            "questions": Badge(questions, QUESTION_COUNT_CAP, "open"),
             "callbacks": Badge(to_approve, APPROVAL_COUNT_CAP, "pending approval"),
-            "assignments": Badge(
-                count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "unroutable"
-            ),
+            "assignments": Badge(unroutable, UNROUTABLE_COUNT_CAP, "unroutable"),
         },
         "quarantined_count": min(quarantined, COUNT_CAP),
         "quarantined_capped": quarantined > COUNT_CAP,
@@ -197,10 +183,11 @@ def load_badges(session: Session) -> dict[str, Any]:
 @login_required
 def set_theme(session: Session) -> Response:
     """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
-    response = Response(status=204) if htmx else responses.redirect_back()
+    back = responses.safe_next_url(request.form.get("next"), max_length=responses.MAX_URL_LENGTH)
+    response = Response(status=204) if htmx else redirect(back or responses.home_url(), 303)
     theme = request.form.get("theme", "")
-    if theme in THEMES:
-        set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)
+    if theme in cookies.THEMES:
+        cookies.set_cookie(response, cookies.THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)
     else:
-        delete_cookie(response, THEME_COOKIE)
+        cookies.delete_cookie(response, cookies.THEME_COOKIE)
     return response

@@ -1,4 +1,4 @@
-"""Console responses with their security headers, and safe redirect targets.
+"""Console responses with their security headers, CSV downloads and safe redirect targets.
 
 A redirect target that comes from the request must be a console page. This prevents open redirects
 (RFC 9700, section 4.11).
@@ -6,8 +6,11 @@ A redirect target that comes from the request must be a console page. This preve
 
 from __future__ import annotations
 
+import csv
+import io
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
@@ -44,11 +47,26 @@ MAX_URL_LENGTH = 8_192
 _MAX_STORED_URL_LENGTH = 180
 _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
+CSV_MEDIA_TYPE = "text/csv; charset=utf-8"
+# The characters that start a spreadsheet formula, also in full width and after spaces.
+_FORMULA = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r\n]")
+
+
+@dataclass(frozen=True, slots=True)
+class ErrorPage:
+    """The status code, heading and text of an error page."""
+
+    status: int
+    title: str
+    text: str
 
 
 def render_form(template: str, error: FormError | None = None, **context: Any) -> Response:
-    """Render a page that has a form, with the messages and the status code of `error`."""
-    error = error or FormError(status=200)
+    """Render a page that has a form, with the messages and the status code of `error`.
+
+    The error defaults to that of the `EditForm` in the variable `form`.
+    """
+    error = error or getattr(context.get("form"), "error", None) or FormError(status=200)
     page = render_template(
         template, error=error.message, field=error.field, errors=error.errors or {}, **context
     )
@@ -122,12 +140,6 @@ def add_hsts(response: Response) -> Response:
     return response
 
 
-def redirect_back() -> Response:
-    """Redirect to the page that the submitted form names, or else to the home page."""
-    next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
-    return redirect(next_url or home_url(), 303)
-
-
 def home_url() -> str:
     """Return the URL of the page that members see first."""
     return url_for("console.overview.index")
@@ -140,11 +152,24 @@ def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) 
     path, _, query = url.partition("?")
     if not _PATH.fullmatch(path) or not _QUERY.fullmatch(query):
         return None
-    get_rule, post_rule = match_rule(path, "GET"), match_rule(path, "POST")
-    if get_rule is None or (post_rule is not None and post_rule.rule != get_rule.rule):
-        return None  # A GET of a form's action can match another route's variable.
+    if (get_rule := match_rule(path, "GET")) is None or _is_form_action(path):
+        return None
     access = find_access(current_app.view_functions[get_rule.endpoint])
     return url if access is not None and access.session else None
+
+
+def redirect_reopened_form() -> Response | None:
+    """Redirect a GET of a form's action, which stays in the address bar, to the nearest page."""
+    is_reopened = request.method in ("GET", "HEAD") and _is_form_action(request.path)
+    return redirect(nearest_page(), 303) if is_reopened else None
+
+
+def _is_form_action(path: str) -> bool:
+    """Return whether a console path only takes forms. A GET can still match another route's variable."""
+    if (rule := match_rule(path, "POST")) is None or not rule.endpoint.startswith("console."):
+        return False
+    page = match_rule(path, "GET")
+    return page is None or len(page.arguments) > len(rule.arguments)
 
 
 def match_rule(path: str, method: str) -> Rule | None:
@@ -200,5 +225,18 @@ def sign_in_url(next_url: str | None = None) -> str:
 def url_after_sign_in() -> str:
     """Return the URL that the browser asked for before it had to sign in."""
     # All tabs share the cookie, so a form's own field wins, even if it is empty.
-    url = request.form.get(NEXT_FIELD, cookies.read_cookie(request, cookies.NEXT_COOKIE))
+    url = request.form.get(NEXT_FIELD, cookies.read_cookie(cookies.NEXT_COOKIE))
     return safe_next_url(url) or home_url()
+
+
+def escape_csv_cell(text: str | None) -> str:
+    """Prefix text with an apostrophe if a spreadsheet would run it as a formula."""
+    value = text or ""
+    return f"'{value}" if _FORMULA.match(value) else value
+
+
+def format_csv_row(cells: Iterable[str | None]) -> str:
+    """Return one line of CSV (RFC 4180) with every cell quoted and escaped."""
+    text = io.StringIO()
+    csv.writer(text, quoting=csv.QUOTE_ALL).writerow(map(escape_csv_cell, cells))
+    return text.getvalue()

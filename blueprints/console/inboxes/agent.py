@@ -1,4 +1,4 @@
-"""An agent's tabs (in flight, streams, callbacks, history and memory), and its removal."""
+"""An agent's tabs, such as its streams, memory, metrics and A2A endpoint, and its removal."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, check_reason, read_reason
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, permission_required, render_form
+from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
+from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from restante.accounts.agents import change_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
+from restante.accounts.tenants import load_protocols
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
 from restante.callbacks.callbacks import list_for_review
@@ -24,7 +25,7 @@ from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
 from restante.lifecycle import Status
-from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.models.accounts import AgentProtocol, ClientStatus, PrincipalKind
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
@@ -32,6 +33,7 @@ from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.used_features import has_memory
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("agent", __name__)
 
@@ -59,13 +61,13 @@ TABS = (
     Tab("inbox", "Inbox", "console.inboxes.show", Permission.EVENTS_READ),
     Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
     Tab("connect", "Connect", "console.connect.show", Permission.AGENTS_READ),
-    Tab("metrics", "Metrics", "console.metrics.show", Permission.EVENTS_READ),
+    Tab("metrics", "Metrics", "console.agent.metrics", Permission.EVENTS_READ),
     Tab("grants", "Scopes", "console.scopes.show", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
     Tab("callbacks", "Webhook callbacks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
     Tab("history", "Audit log", "console.agent.history", Permission.AUDIT_READ),
-    Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),
+    Tab("a2a", "A2A", "console.agent.a2a", Permission.AGENTS_READ),
     Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
     Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
 )
@@ -73,6 +75,7 @@ TABS = (
 
 def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **context: Any) -> Response:
     """Render `agent_<tab>.html` with the agent's header and tabs. Unused tabs go under "More"."""
+    is_removed = inbox.agent.status is ClientStatus.REMOVED
     usage = {
         "a2a": inbox.agent.a2a,
         "memory": has_memory(session, inbox.agent.id),
@@ -86,10 +89,8 @@ def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **contex
         unused_tabs=[name for name, is_used in usage.items() if not is_used and name != tab],
         tabs=[item for item in TABS if current_user.can(item.permission)],
         count_cap=INBOX_COUNT_CAP,
-        may_erase=current_user.can(Permission.DATA_ERASE)
-        and inbox.agent.status is ClientStatus.REMOVED,
-        may_change=current_user.can(Permission.AGENTS_WRITE)
-        and inbox.agent.status is not ClientStatus.REMOVED,
+        may_erase=current_user.can(Permission.DATA_ERASE) and is_removed,
+        may_change=current_user.can(Permission.AGENTS_WRITE) and not is_removed,
         **context,
     )
 
@@ -109,9 +110,8 @@ def in_flight(session: Session, agent_id: str) -> Response:
         current_user.admin,
         inbox.agent,
         Status.CLAIMED,
-        limit=EVENTS_PER_PAGE,
-        token=request.args.get("page"),
         newest_first=False,
+        **paging(EVENTS_PER_PAGE),
     )
     return render_agent_page(
         session,
@@ -129,12 +129,9 @@ def in_flight(session: Session, agent_id: str) -> Response:
 def streams(session: Session, agent_id: str) -> Response:
     """List the agent's open streams."""
     inbox = load_inbox(session, agent_id)
+    found = list_streams(session, current_user.admin, inbox.agent)
     return render_agent_page(
-        session,
-        inbox,
-        "streams",
-        streams=list_streams(session, current_user.admin, inbox.agent),
-        max_streams=MAX_STREAMS_PER_AGENT,
+        session, inbox, "streams", streams=found, max_streams=MAX_STREAMS_PER_AGENT
     )
 
 
@@ -157,11 +154,7 @@ def history(session: Session, agent_id: str) -> Response:
     """List the audit entries about the agent, newest first."""
     inbox, admin = load_inbox(session, agent_id), current_user.admin
     page = list_entries(
-        session,
-        admin.tenant_id,
-        limit=ENTRIES_PER_PAGE,
-        token=request.args.get("page"),
-        target=inbox.agent.public_id,
+        session, admin.tenant_id, target=inbox.agent.public_id, **paging(ENTRIES_PER_PAGE)
     )
     return render_agent_page(
         session,
@@ -269,3 +262,47 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         reason=request.form.get("why", "")[:MAX_REMOVAL_REASON_LENGTH],
         max_reason_length=MAX_REMOVAL_REASON_LENGTH,
     )
+
+
+@blueprint.get("/inboxes/<agent_id>/metrics")
+@permission_required(Permission.EVENTS_READ)
+def metrics(session: Session, agent_id: str) -> Response:
+    """Show the agent's charts for the `range` and `project` in the query."""
+    inbox = load_inbox(session, agent_id)
+    return render_agent_page(session, inbox, "metrics", history=load_charts(session, inbox))
+
+
+@blueprint.get("/inboxes/<agent_id>/a2a")
+@permission_required(Permission.AGENTS_READ)
+def a2a(session: Session, agent_id: str) -> Response:
+    """Show whether A2A clients can call the agent, and the URLs that they need."""
+    inbox, public_url = load_inbox(session, agent_id), app_state().settings.public_url
+    endpoint_url = f"{public_url}/a2a/{inbox.agent.public_id}"
+    return render_agent_page(
+        session,
+        inbox,
+        "a2a",
+        urls={
+            "Agent card": f"{endpoint_url}/.well-known/agent-card.json",
+            "Endpoint": endpoint_url,
+            "Token URL": f"{public_url}/oauth/token",
+            "Token resource": f"{public_url}/a2a",
+        },
+        tenant_allows=AgentProtocol.A2A in load_protocols(session, current_user.admin.tenant_id),
+    )
+
+
+@blueprint.post("/inboxes/<agent_id>/a2a/on")
+@permission_required(Permission.AGENTS_WRITE)
+def turn_on_a2a(session: Session, agent_id: str) -> Response:
+    """Publish the agent's card and accept A2A requests for it."""
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": True})
+    return redirect(url_for(".a2a", agent_id=agent.public_id), 303)
+
+
+@blueprint.post("/inboxes/<agent_id>/a2a/off")
+@permission_required(Permission.AGENTS_WRITE)
+def turn_off_a2a(session: Session, agent_id: str) -> Response:
+    """Make the agent's card and A2A endpoint return 404. Its events stay in the inbox."""
+    agent = change_agent(session, current_user.admin, agent_id, {"a2a": False})
+    return redirect(url_for(".a2a", agent_id=agent.public_id), 303)

@@ -9,10 +9,8 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import FormError, field_errors, previous_result, save_result
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, forms, permission_required
 from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
-from blueprints.console.common.user import current_user
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.onboarding.snippets import format_environment
 from restante.auth import credentials
@@ -41,35 +39,35 @@ def index(session: Session, agent_id: str) -> Response:
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
+@forms.submit_once
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
-    if (created_id := previous_result(session)) is not None:
-        return _redirect_to_secret(session, agent_id, created_id.decode(), None)
     try:
         credential, secret = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, FormError(exc.detail, status=409))
-    save_result(session, credential.public_id.encode())
-    return _redirect_to_secret(session, agent_id, credential.public_id, secret)
+        return _render_list(session, agent_id, forms.FormError(exc.detail, status=409))
+    url = url_for(".index", agent_id=agent_id, created=credential.public_id, new="secret")
+    return redirect_with_secret(session, url, secret)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
 @permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Register public key")
+@forms.submit_once
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
     load_inbox(session, agent_id)
     jwk = _parse_json_object(request.form.get("public_jwk", "")[:MAX_JWK_LENGTH])
     if jwk is None:
-        return _render_list(session, agent_id, FormError(INVALID_JWK))
+        return _render_list(session, agent_id, forms.FormError(INVALID_JWK))
     try:
         credential = credentials.add_key(
             session, current_user.admin, AGENT, agent_id, public_jwk=jwk
         )
     except ValidationFailed as exc:
-        error = f"The key {field_errors(exc)['public_jwk'].removesuffix('.')}."
-        return _render_list(session, agent_id, FormError(error))
+        error = f"The key {forms.field_errors(exc)['public_jwk'].removesuffix('.')}."
+        return _render_list(session, agent_id, forms.FormError(error))
     except TooManyKeys as exc:
-        return _render_list(session, agent_id, FormError(exc.detail, status=409))
+        return _render_list(session, agent_id, forms.FormError(exc.detail, status=409))
     return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id), 303)
 
 
@@ -79,7 +77,7 @@ def extend(session: Session, agent_id: str, credential_id: str) -> Response:
     """Make a login last for 90 days from now."""
     if not credentials.extend_login(session, current_user.admin, agent_id, credential_id):
         error = "Only a login that has not ended can be extended. Log in again on the device."
-        return _render_list(session, agent_id, FormError(error, status=409))
+        return _render_list(session, agent_id, forms.FormError(error, status=409))
     return redirect(url_for(".index", agent_id=agent_id, created=credential_id), 303)
 
 
@@ -93,13 +91,6 @@ def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     return redirect(url_for(".index", agent_id=agent_id), 303)
 
 
-def _redirect_to_secret(
-    session: Session, agent_id: str, credential_id: str, secret: str | None
-) -> Response:
-    url = url_for(".index", agent_id=agent_id, created=credential_id, new="secret")
-    return redirect_with_secret(session, url, secret)
-
-
 def _parse_json_object(text: str) -> dict[str, Any] | None:
     """Parse a JSON object, or return None. Never echo the input, which might be a private key."""
     try:
@@ -110,16 +101,15 @@ def _parse_json_object(text: str) -> dict[str, Any] | None:
 
 
 def _render_list(
-    session: Session, agent_id: str, error: FormError | None = None, *, secret: str | None = None
+    session: Session,
+    agent_id: str,
+    error: forms.FormError | None = None,
+    *,
+    secret: str | None = None,
 ) -> Response:
     inbox = load_inbox(session, agent_id)
     page = credentials.list_credentials(
-        session,
-        current_user.admin,
-        AGENT,
-        agent_id,
-        limit=PAGE_SIZE,
-        token=request.args.get("page"),
+        session, current_user.admin, AGENT, agent_id, **forms.paging(PAGE_SIZE)
     )
     return render_agent_page(
         session,

@@ -1,4 +1,4 @@
-"""The list of inboxes, the page of one inbox, and pausing or disabling its agent."""
+"""The list of inboxes and its export, the page of one inbox, and pausing or disabling agents."""
 
 from __future__ import annotations
 
@@ -6,31 +6,34 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from flask import Blueprint, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
+from blueprints.console.common import current_user, forms, permission_required
 from blueprints.console.common.filter_bar import with_query
-from blueprints.console.common.forms import INVALID_CHOICE, read_state_filter
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common.filters import plural
 from blueprints.console.common.history_charts import load_charts
 from blueprints.console.common.lookups import load_slugs
-from blueprints.console.common.user import current_user
+from blueprints.console.common.responses import CSV_MEDIA_TYPE, attachment, format_csv_row
 from blueprints.console.inboxes.agent import render_agent_page
-from restante.accounts.agents import pause_agent
+from restante.accounts.agents import pause_agent, pause_agents
+from restante.audit.entries import Action
 from restante.inbox.deliver_now import load_failed_claims
 from restante.inbox.runs import list_costs
 from restante.lifecycle import Status
-from restante.models.accounts import ClientStatus, PrincipalKind
+from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
 from restante.reporting.wait_details import load_details
 from restante.reporting.waits import list_waits
+from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
+from restante_server.extensions import run_transaction
 
 blueprint = Blueprint("inboxes", __name__)
 
@@ -49,16 +52,24 @@ STATE_LABELS = {
 }
 DEFAULT_SORT = inboxes.InboxSort.PENDING
 """The fullest inboxes come first by default."""
+MAX_EXPORTED_AGENTS = 10_000
+AGENTS_PER_TRANSACTION = 200
+_COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
+EXPORT_COLUMNS = (
+    *("agent_id", "name", "status", "paused", "projects"),
+    *_COUNTED,
+    *("oldest_pending_at", "last_seen_at"),
+)
 
 
 @blueprint.get("/inboxes")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of inboxes, filtered and sorted by the query string."""
     query = parse_inbox_query(request.args)
     page: Page[inboxes.InboxOverview] = Page([])
     if not query.errors:
-        page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
+        page = query.load_page(session, **forms.paging(INBOXES_PER_PAGE))
     return render_template(
         "console/inboxes/list.html",
         inboxes=page.items,
@@ -78,7 +89,7 @@ def index(session: Session) -> ResponseReturnValue:
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state."""
-    admin, state = current_user.admin, read_state_filter(Status)
+    admin, state = current_user.admin, forms.read_state_filter(Status)
     inbox = inboxes.read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"
@@ -89,10 +100,9 @@ def show(session: Session, agent_id: str) -> Response:
         admin,
         inbox.agent,
         state,
-        limit=EVENTS_PER_PAGE,
-        token=request.args.get("page"),
         newest_first=order == "newest",
         only_delayed=retrying,
+        **forms.paging(EVENTS_PER_PAGE),
     )
     waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
     event_ids = [row.event_id for row in rows]
@@ -119,16 +129,14 @@ def show(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.AGENTS_WRITE)
 def pause(session: Session, agent_id: str) -> Response:
     """Pause the agent. Its claims return nothing, but its inbox still receives events."""
-    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id).public_id)
+    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id))
 
 
 @blueprint.post("/inboxes/<agent_id>/resume")
 @permission_required(Permission.AGENTS_WRITE)
 def resume(session: Session, agent_id: str) -> Response:
     """Resume a paused agent."""
-    return _redirect_to_inbox(
-        pause_agent(session, current_user.admin, agent_id, paused=False).public_id
-    )
+    return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id, paused=False))
 
 
 @blueprint.post("/inboxes/<agent_id>/disable")
@@ -136,7 +144,7 @@ def resume(session: Session, agent_id: str) -> Response:
 def disable(session: Session, agent_id: str) -> Response:
     """Disable the agent. Its tokens and streams end within a second, and its events are kept."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.DISABLED)
-    return _redirect_to_inbox(agent.public_id)
+    return _redirect_to_inbox(agent)
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")
@@ -144,11 +152,11 @@ def disable(session: Session, agent_id: str) -> Response:
 def enable(session: Session, agent_id: str) -> Response:
     """Enable a disabled agent."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.ACTIVE)
-    return _redirect_to_inbox(agent.public_id)
+    return _redirect_to_inbox(agent)
 
 
-def _redirect_to_inbox(public_id: str) -> Response:
-    return redirect(url_for(".show", agent_id=public_id, _anchor="actions"), 303)
+def _redirect_to_inbox(agent: Client) -> Response:
+    return redirect(url_for(".show", agent_id=agent.public_id, _anchor="actions"), 303)
 
 
 class Column(NamedTuple):
@@ -243,5 +251,80 @@ def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
         project=args.get("project", "").strip()[:190],
         sort=args.get("sort", DEFAULT_SORT, type=inboxes.InboxSort),
         reverse=args.get("order") == "back",
-        errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
+        errors={"state": forms.INVALID_CHOICE} if args.get("state") and state is None else {},
+    )
+
+
+@blueprint.post("/inboxes/pause")
+@permission_required(Permission.AGENTS_WRITE)
+def pause_selected(session: Session) -> Response:
+    """Pause the selected agents."""
+    return _set_paused(session, paused=True)
+
+
+@blueprint.post("/inboxes/resume")
+@permission_required(Permission.AGENTS_WRITE)
+def resume_selected(session: Session) -> Response:
+    """Resume the selected agents."""
+    return _set_paused(session, paused=False)
+
+
+def _set_paused(session: Session, *, paused: bool) -> Response:
+    """Change the agents, and return to the page of the list that the form's URL describes."""
+    query, agent_ids = parse_inbox_query(request.args), set(request.form.getlist("agent"))
+    page = request.args.get("page")
+    if not 0 < len(agent_ids) <= INBOXES_PER_PAGE:
+        detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
+        raise forms.InvalidInput(detail, title="No agents selected", back_url=query.url(page))
+    count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
+    changed = plural(count, "inbox", "inboxes")
+    if count:
+        note = "A paused inbox still receives events, but its agent cannot claim them."
+        flash(f"Paused {changed}. {note}" if paused else f"Resumed {changed}.")
+    return redirect(query.url(page), 303)
+
+
+@blueprint.post("/inboxes/export")
+@permission_required(Permission.EVENTS_READ, own_transactions=True)
+def export() -> Response:
+    """Return the agents that match the filter as CSV. This is a POST because it is audited."""
+    admin, query = current_user.admin, parse_inbox_query(request.args)
+    if query.errors:
+        raise forms.InvalidInput(forms.join_errors(query.errors), back_url=query.url())
+    by_name = replace(
+        query, sort=inboxes.InboxSort.NAME, reverse=False
+    )  # Counts change between pages.
+    rows, token = list[str](), None
+
+    def load_rows(session: Session) -> Page[str]:
+        page = by_name.load_page(session, limit=AGENTS_PER_TRANSACTION, token=token)
+        projects = inboxes.load_granted_projects(session, page.items)
+        return page.map(lambda inbox: _format_row(inbox, projects[inbox.agent.id]))
+
+    while len(rows) <= MAX_EXPORTED_AGENTS:
+        loaded, token = run_transaction(load_rows)
+        rows += loaded
+        if token is None:
+            break
+    if len(rows) > MAX_EXPORTED_AGENTS:
+        detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
+        raise forms.InvalidInput(detail, title="Too many agents", back_url=query.url())
+    reason = f"Agents exported: {len(rows)}"
+    run_transaction(lambda session: admin.record(session, Action.AGENT_EXPORT, reason=reason))
+    return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
+
+
+def _format_row(inbox: InboxOverview, projects: list[str]) -> str:
+    agent, counts = inbox.agent, (inbox.counts[status] for status in _COUNTED)
+    return format_csv_row(
+        (
+            agent.public_id,
+            agent.name,
+            agent.status,
+            "true" if agent.paused else "false",
+            " ".join(projects),
+            *(f"{INBOX_COUNT_CAP}+" if count > INBOX_COUNT_CAP else str(count) for count in counts),
+            format_timestamp(inbox.oldest_pending_at),
+            format_timestamp(agent.last_seen_at),
+        )
     )

@@ -11,12 +11,11 @@ from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.common import current_user, login_required, permission_required
 from blueprints.console.common.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.common.filters import describe_browser
-from blueprints.console.common.forms import FormError, field_errors
-from blueprints.console.common.guard import login_required, permission_required
+from blueprints.console.common.forms import FormError, field_errors, submit_once
 from blueprints.console.common.responses import NEXT_FIELD, safe_next_url
-from blueprints.console.common.user import current_user
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
 from restante.errors import ValidationFailed
@@ -41,10 +40,8 @@ def new(session: Session) -> ResponseReturnValue:
 @login_required
 def start_registration(session: Session) -> Response:
     """Return the options with which the browser creates a passkey."""
-    party, cookie = (
-        passkey_forms.require_relying_party(),
-        read_cookie(request, SESSION_COOKIE) or "",
-    )
+    party = passkey_forms.require_relying_party()
+    cookie = read_cookie(SESSION_COOKIE) or ""
     if not current_user.in_sudo_mode:
         raise SudoRequired
     return jsonify(party.start_registration(session, current_user.member, cookie))
@@ -71,7 +68,7 @@ def create(session: Session) -> ResponseReturnValue:
 
 @blueprint.post("/account/passkeys/<passkey_id>/rename")
 @login_required
-def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
+def rename(session: Session, passkey_id: str) -> Response:
     """Rename a passkey."""
     name = request.form.get("name", "")
     try:
@@ -87,6 +84,7 @@ def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
 
 @blueprint.post("/account/passkeys/<passkey_id>/remove")
 @permission_required(None, sudo_label="Remove passkey")
+@submit_once
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""
     passkeys.remove_passkey(session, current_user.member, passkey_id, audit=current_user.origin)

@@ -8,18 +8,9 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.api_common.auth import public, requires
-from blueprints.console.common import responses
-from blueprints.console.common.cookies import (
-    NEXT_COOKIE,
-    SESSION_COOKIE,
-    VISITOR_COOKIE,
-    delete_cookie,
-    new_visitor_token,
-    read_cookie,
-    set_cookie,
-)
-from blueprints.console.common.guard import check_public_request, login_required
-from blueprints.console.common.user import anonymous_origin, current_user
+from blueprints.console.common import cookies, current_user, login_required, responses
+from blueprints.console.common.guard import check_public_request
+from blueprints.console.common.user import anonymous_origin
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
 from restante.members import links
@@ -45,7 +36,7 @@ def index() -> Response:
 @requires(public("a challenge names no member and is not stored"))
 def start_passkey() -> Response:
     """Return the options with which the browser asks for any of its passkeys for this server."""
-    visitor = read_cookie(request, VISITOR_COOKIE)
+    visitor = cookies.read_cookie(cookies.VISITOR_COOKIE)
     check_public_request(visitor)
     party = passkey_forms.require_relying_party()
     options = run_transaction(lambda s: party.start_authentication(s, None, visitor or ""))
@@ -56,12 +47,10 @@ def start_passkey() -> Response:
 @requires(public("the passkey is the credential"))
 def create_with_passkey() -> Response:
     """Verify a passkey and start a session for its member."""
-    check_public_request(read_cookie(request, VISITOR_COOKIE))
-    party, response = (
-        passkey_forms.require_relying_party(),
-        passkey_forms.read_response(VISITOR_COOKIE),
-    )
-    origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
+    check_public_request(cookies.read_cookie(cookies.VISITOR_COOKIE))
+    party = passkey_forms.require_relying_party()
+    response = passkey_forms.read_response(cookies.VISITOR_COOKIE)
+    origin, old_token = anonymous_origin(), cookies.read_cookie(cookies.SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
     result = run_transaction(
         lambda s: party.sign_in(
@@ -75,12 +64,10 @@ def create_with_passkey() -> Response:
 
 def _render_options(*, status: int = 200, error: str | None = None) -> Response:
     state, visitor = app_state(), None
-    flow, next_url = (
-        state.oidc_flow,
-        responses.safe_next_url(request.values.get(responses.NEXT_FIELD)),
-    )
+    flow = state.oidc_flow
+    next_url = responses.safe_next_url(request.values.get(responses.NEXT_FIELD))
     if flow is not None or state.relying_party is not None:
-        visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
+        visitor = cookies.get_visitor_token()
     response = responses.render_for_visitor(
         "console/login/sign_in.html",
         status,
@@ -91,16 +78,18 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
         error=error,
     )
     if next_url is not None:
-        set_cookie(response, NEXT_COOKIE, next_url, max_age=responses.NEXT_COOKIE_LIFETIME)
+        cookies.set_cookie(
+            response, cookies.NEXT_COOKIE, next_url, max_age=responses.NEXT_COOKIE_LIFETIME
+        )
     return response
 
 
 def _enter(token: str, next_url: str) -> Response:
     """Redirect with the new session's cookie, and delete the cookies of the sign-in."""
     response = redirect(next_url, 303)
-    set_cookie(response, SESSION_COOKIE, token)
-    delete_cookie(response, VISITOR_COOKIE)
-    delete_cookie(response, NEXT_COOKIE)
+    cookies.set_cookie(response, cookies.SESSION_COOKIE, token)
+    cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
+    cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response
 
 
@@ -114,7 +103,7 @@ def confirm(secret: str) -> ResponseReturnValue:
         member = links.inspect_link(session, secret)
         if isinstance(member, links.LinkRejected):
             return _render_invalid_link(member)
-        visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
+        visitor = cookies.get_visitor_token()
         return responses.render_for_visitor(
             "console/login/link_confirm.html",
             member=member,
@@ -129,8 +118,8 @@ def confirm(secret: str) -> ResponseReturnValue:
 @requires(public("the link is the credential"))
 def create(secret: str) -> ResponseReturnValue:
     """Use the link and start a session. The session id is always new, to prevent session fixation."""
-    check_public_request(read_cookie(request, VISITOR_COOKIE))
-    origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
+    check_public_request(cookies.read_cookie(cookies.VISITOR_COOKIE))
+    origin, old_token = anonymous_origin(), cookies.read_cookie(cookies.SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
 
     def use_link(session: Session) -> ResponseReturnValue:
@@ -139,14 +128,11 @@ def create(secret: str) -> ResponseReturnValue:
         )
         if isinstance(token, links.LinkRejected):
             return _render_invalid_link(token)
-        login, next_url = (
-            resume_session(session, token, extend=False),
-            responses.url_after_sign_in(),
-        )
-        return _enter(
-            token,
-            passkey_forms.url_after_link(session, login, next_url) if login else next_url,
-        )
+        login = resume_session(session, token, extend=False)
+        next_url = responses.url_after_sign_in()
+        if login:
+            next_url = passkey_forms.url_after_link(session, login, next_url)
+        return _enter(token, next_url)
 
     return run_transaction(use_link)
 
@@ -155,16 +141,18 @@ def create(secret: str) -> ResponseReturnValue:
 @login_required
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
-    end_session(session, read_cookie(request, SESSION_COOKIE) or "", audit=current_user.origin)
+    end_session(
+        session, cookies.read_cookie(cookies.SESSION_COOKIE) or "", audit=current_user.origin
+    )
     response = redirect(url_for(".signed_out"), 303)
     response.headers["Clear-Site-Data"] = '"cache"'
-    delete_cookie(response, SESSION_COOKIE)
+    cookies.delete_cookie(response, cookies.SESSION_COOKIE)
     return response
 
 
 @blueprint.get("/signed-out")
 @requires(public("confirms the sign-out"))
-def signed_out() -> ResponseReturnValue:
+def signed_out() -> str:
     """Confirm the sign-out, and link to the identity provider's sign-out page if it has one."""
     check_public_request(None)
     flow = app_state().oidc_flow
@@ -178,15 +166,15 @@ def signed_out() -> ResponseReturnValue:
 def _render_invalid_link(failure: links.LinkRejected) -> ResponseReturnValue:
     if failure.reason is links.LinkRejectionReason.NEEDS_PROVIDER:
         return redirect(url_for(".index"), 303)
-    if failure.reason is links.LinkRejectionReason.DISABLED:
-        return render_template("console/login/link_error.html", reason=failure.reason), 403
     html = render_template("console/login/link_error.html", reason=failure.reason)
+    if failure.reason is links.LinkRejectionReason.DISABLED:
+        return html, 403
     return html, 410 if failure.reason in _GONE else 404
 
 
 @blueprint.get("/sign-in/which")
 @login_required
-def choose_tenant(session: Session) -> ResponseReturnValue:
+def choose_tenant(session: Session) -> str:
     """List the tenants in which the signed-in person is a member."""
     return render_template(
         "console/login/select_tenant.html",
@@ -203,6 +191,6 @@ def switch_tenant(session: Session) -> Response:
         session, current_user, request.form.get("member", ""), audit=current_user.origin
     )
     response = redirect(responses.url_after_sign_in(), 303)
-    set_cookie(response, SESSION_COOKIE, token)
-    delete_cookie(response, NEXT_COOKIE)
+    cookies.set_cookie(response, cookies.SESSION_COOKIE, token)
+    cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response

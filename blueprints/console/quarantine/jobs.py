@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from flask import Blueprint, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common.forms import create_once
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, permission_required
+from blueprints.console.common.forms import paging, submit_once
 from blueprints.console.common.lookups import load_names
-from blueprints.console.common.user import current_user
 from restante.bulk import jobs, remaining
 from restante.bulk.progress import list_job_progress
 from restante.ids import Prefix, decode_id, encode_id
@@ -25,21 +23,19 @@ PAGE_SIZE = 25
 
 @blueprint.get("/jobs")
 @permission_required(Permission.QUARANTINE_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List bulk jobs, newest first."""
-    admin = current_user.admin
-    page, token = jobs.list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
+    page = jobs.list_jobs(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template(
         "console/quarantine/jobs.html",
-        jobs=page,
-        page_token=token,
-        names=load_names(session, [job.actor_id for job in page]),
+        page=page,
+        names=load_names(session, [job.actor_id for job in page.items]),
     )
 
 
 @blueprint.get("/jobs/<job_id>")
 @permission_required(Permission.QUARANTINE_READ)
-def show(session: Session, job_id: str) -> ResponseReturnValue:
+def show(session: Session, job_id: str) -> str:
     """Show a job."""
     admin = current_user.admin
     job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
@@ -92,10 +88,10 @@ def dismiss(session: Session, job_id: str) -> Response:
     return redirect(url_for(".show", job_id=job_id), 303)
 
 
+@submit_once
 def start_job_once(session: Session, order: jobs.BulkRequest) -> Response:
     """Start a job unless this form was submitted before, and redirect to the job."""
-    job_id = create_once(session, lambda: jobs.start_job(session, current_user.admin, order))
-    return redirect_to_job(job_id)
+    return redirect_to_job(jobs.start_job(session, current_user.admin, order))
 
 
 def redirect_to_job(job_id: bytes) -> Response:

@@ -7,17 +7,15 @@ from itertools import count, takewhile
 from typing import Any
 
 from flask import Blueprint, flash, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
 from markupsafe import Markup
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, field_errors
-from blueprints.console.common.guard import is_background_request, permission_required
-from blueprints.console.common.json_format import format_json
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from blueprints.console.common.guard import is_background_request
+from blueprints.console.common.json_viewer import format_json
 from blueprints.console.questions import proposals
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
@@ -34,14 +32,14 @@ PAGE_SIZE = 25
 
 @blueprint.get("/questions")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List the questions that the member can answer now, oldest first."""
     return _render_list(session, "console/questions/open.html", listing.list_open)
 
 
 @blueprint.get("/questions/answered")
 @permission_required(Permission.EVENTS_READ)
-def answered(session: Session) -> ResponseReturnValue:
+def answered(session: Session) -> str:
     """List the answers in the member's inboxes, newest first."""
     return _render_list(session, "console/questions/answered.html", listing.list_answered)
 
@@ -132,9 +130,7 @@ def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, o
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
 
 
-def _render_list(
-    session: Session, template: str, load_page: Callable[..., Page[Any]]
-) -> ResponseReturnValue:
+def _render_list(session: Session, template: str, load_page: Callable[..., Page[Any]]) -> str:
     person, token = current_user.member, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)

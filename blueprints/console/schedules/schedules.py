@@ -8,19 +8,16 @@ from functools import partial
 from typing import Any
 
 import orjson
-from flask import Blueprint, redirect, render_template, request, url_for
-from flask.typing import ResponseReturnValue
+from flask import Blueprint, redirect, render_template, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
-from blueprints.api_common.body_limits import BodyLimit
+from blueprints.api_common import BodyLimit
+from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.edit_form import EditForm, TextField
-from blueprints.console.common.forms import FormError, create_once
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common.forms import FormError, paging, submit_once
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
 from blueprints.console.onboarding.send_event import MAX_SUGGESTIONS, find_recipient
 from blueprints.console.quarantine.amend import validate_json
 from restante import errors
@@ -81,17 +78,13 @@ class ScheduleForm(TimeForm):
 
 @blueprint.get("/schedules")
 @permission_required(Permission.SCHEDULES_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of schedules, oldest first."""
-    admin = current_user.admin
-    schedules, token = manage.list_schedules(
-        session, admin, limit=PAGE_SIZE, token=request.args.get("page")
-    )
+    page = manage.list_schedules(session, current_user.admin, **paging(PAGE_SIZE))
     return render_template(
         "console/schedules/schedules.html",
-        schedules=schedules,
-        page_token=token,
-        names=load_names(session, [item.created_by for item in schedules]),
+        page=page,
+        names=load_names(session, [item.created_by for item in page.items]),
         explain=explain_expression,
     )
 
@@ -105,10 +98,11 @@ def new(session: Session) -> Response:
 
 @blueprint.post("/schedules/new")
 @permission_required(Permission.SCHEDULES_MANAGE, max_bytes=BodyLimit.PAYLOAD_FORM)
+@submit_once
 def create(session: Session) -> Response:
     """Create the schedule once, and open its page."""
     form = ScheduleForm()
-    raw_id = form.create(lambda **fields: create_once(session, partial(_create, session, **fields)))
+    raw_id = form.create(partial(_create, session))
     if raw_id is None:
         return _render_new(session, form)
     return redirect(url_for(".show", schedule_id=encode_id(Prefix.SCHEDULE, raw_id)), 303)
@@ -158,6 +152,7 @@ def resume(session: Session, schedule_id: str) -> Response:
 
 @blueprint.post("/schedules/<schedule_id>/delete")
 @permission_required(Permission.SCHEDULES_MANAGE)
+@submit_once
 def delete(session: Session, schedule_id: str) -> Response:
     """Delete the schedule. The events that it published are kept."""
     manage.delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
@@ -184,9 +179,7 @@ def _create(session: Session, recipient: str, project: str, payload: str, **fiel
 def _render_new(session: Session, form: ScheduleForm) -> Response:
     agents = list_clients(session, current_user.admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS)
     choices: dict[str, Any] = {"agents": agents.items, "projects": load_slugs(session)}
-    return render_form(
-        "console/schedules/schedule_new.html", form=form, error=form.error, **choices
-    )
+    return render_form("console/schedules/schedule_new.html", form=form, **choices)
 
 
 def _decode(schedule_id: str) -> bytes | None:
@@ -209,7 +202,6 @@ def _render_schedule(
     return render_form(
         "console/schedules/schedule.html",
         form=form or TimeForm(schedule),
-        error=form.error if form else None,
         schedule=schedule,
         explanation=explain_expression(schedule.cron),
         occurrences=[(at, _format_in_zone(at, schedule.timezone)) for at in times],

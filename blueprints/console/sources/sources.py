@@ -1,7 +1,10 @@
-"""Sources, which turn webhooks into events: their health, set-up and settings.
+"""Sources, which turn webhooks into events: their health, set-up, settings and signing secret.
 
-These forms have no field for the secret, so they can be saved during re-authentication. The secret
-is generated with the source, unless the provider may issue its own (see `source_secrets`).
+The settings forms have no field for the secret, so they can be saved during re-authentication. The
+secret is generated with the source and shown once, unless the provider may issue its own.
+
+The secret's page asks for re-authentication before the member pastes one. A submitted secret is
+never saved in a draft or shown again.
 """
 
 from __future__ import annotations
@@ -14,21 +17,12 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 from wtforms import ValidationError
 
-from blueprints.console.common.edit_form import (
-    CheckboxField,
-    EditField,
-    EditForm,
-    LinesField,
-    TextField,
-)
-from blueprints.console.common.forms import FormError
-from blueprints.console.common.guard import permission_required
+from blueprints.console.common import current_user, edit_form, permission_required, render_form
+from blueprints.console.common.forms import FormError, field_errors, paging, submit_once
 from blueprints.console.common.lookups import load_names, load_slugs
-from blueprints.console.common.new_secrets import redirect_with_secret
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from blueprints.console.common.new_secrets import redirect_with_secret, take_secret
 from restante.accounts.names import find_agent_id_by_name
-from restante.errors import RecipientRefused, RestanteError
+from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.inbox.publishing.recipients import load_recipients
 from restante.models.sources import REFUSALS, Scheme, Source
 from restante.permissions.roles import Permission
@@ -46,7 +40,7 @@ MAX_FORM_BYTES = 64 * 1024
 _GENERATED_SECRET_SCHEMES = CHOSEN_SECRET_SCHEMES - {Scheme.STANDARD_WEBHOOKS, Scheme.HMAC}
 
 
-class ListField(LinesField):
+class ListField(edit_form.LinesField):
     """A list that keeps its order, separated by commas or line breaks."""
 
     def parse(self, text: str) -> Any:
@@ -67,21 +61,23 @@ class RecipientsField(ListField):
         return [item for line in lines for item in ([line] if line in names else split(line))]
 
 
-class SourceForm(EditForm):
+class SourceForm(edit_form.EditForm):
     """A source's settings. The form is saved in drafts, so it must not have a field for a secret."""
 
-    name = TextField()
-    project = TextField()
+    name = edit_form.TextField()
+    project = edit_form.TextField()
     recipients = RecipientsField()
     types = ListField("Event types", optional=True)
-    ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
-    include_own_messages = CheckboxField()
-    allow_loops = CheckboxField()
+    ordering_key_pointer = edit_form.EditField(
+        "Ordering key", optional=True
+    )  # Spaces are significant.
+    include_own_messages = edit_form.CheckboxField()
+    allow_loops = edit_form.CheckboxField()
     supersede_types = ListField("Superseding types")
-    signature_header = TextField("Signature header", optional=True)
-    type_from = TextField("Type field", optional=True)
-    id_from = TextField("Identifier field", optional=True)
-    title_from = TextField("Title field", optional=True)
+    signature_header = edit_form.TextField("Signature header", optional=True)
+    type_from = edit_form.TextField("Type field", optional=True)
+    id_from = edit_form.TextField("Identifier field", optional=True)
+    title_from = edit_form.TextField("Title field", optional=True)
 
     error_format = "The {label} {problem}"
 
@@ -94,10 +90,10 @@ class SourceForm(EditForm):
 class NewSourceForm(SourceForm):
     """The settings of a new source, and its provider, which cannot be changed later."""
 
-    scheme = TextField()
-    newest_push_only = CheckboxField()
+    scheme = edit_form.TextField()
+    newest_push_only = edit_form.CheckboxField()
 
-    def validate_scheme(self, field: TextField) -> None:
+    def validate_scheme(self, field: edit_form.TextField) -> None:
         if field.data not in list(Scheme):
             raise ValidationError("Choose a provider")
         field.data = Scheme(field.data)
@@ -105,17 +101,10 @@ class NewSourceForm(SourceForm):
 
 @blueprint.get("/sources")
 @permission_required(Permission.SOURCES_READ)
-def index(session: Session) -> ResponseReturnValue:
+def index(session: Session) -> str:
     """List one page of sources with their health, sorted by name."""
-    sources, token = manage.list_sources(
-        session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
-    )
-    return render_template(
-        "console/sources/sources.html",
-        sources=sources,
-        page_token=token,
-        refusal_window=REFUSAL_WINDOW,
-    )
+    page = manage.list_sources(session, current_user.admin, **paging(PAGE_SIZE))
+    return render_template("console/sources/sources.html", page=page, refusal_window=REFUSAL_WINDOW)
 
 
 @blueprint.get("/sources/new")
@@ -132,6 +121,7 @@ def new(session: Session) -> Response:
     draft_form=NewSourceForm,
     max_bytes=MAX_FORM_BYTES,
 )
+@submit_once
 def create(session: Session) -> Response:
     """Create a source, and redirect to its generated secret or to its setup steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
@@ -147,14 +137,14 @@ def create(session: Session) -> Response:
     if (source := form.create(add)) is None:
         return _render_form(session, form)
     if secret is not None:
-        url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")
+        url = url_for(".edit_secret", source_id=source.public_id, new="secret")
         return redirect_with_secret(session, url, secret)
     return redirect(url_for(".show", source_id=source.public_id), 303)
 
 
 @blueprint.get("/sources/<source_id>")
 @permission_required(Permission.SOURCES_READ)
-def show(session: Session, source_id: str) -> ResponseReturnValue:
+def show(session: Session, source_id: str) -> str:
     """Show a source's URL, set-up steps, delivery counts and settings."""
     source = manage.get_source(session, current_user.admin, source_id)
     agents = load_recipients(session, source.tenant_id, source.recipients, [source.project.slug])
@@ -202,7 +192,7 @@ def update(session: Session, source_id: str) -> Response:
 
 @blueprint.get("/sources/<source_id>/delete")
 @permission_required(Permission.SOURCES_WRITE)
-def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
+def confirm_delete(session: Session, source_id: str) -> str:
     """Explain what deleting the source does, and ask for confirmation."""
     source = manage.get_source(session, current_user.admin, source_id)
     return render_template("console/sources/source_delete.html", source=source)
@@ -210,6 +200,7 @@ def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
 
 @blueprint.post("/sources/<source_id>/delete")
 @permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source")
+@submit_once
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)
@@ -219,11 +210,8 @@ def delete(session: Session, source_id: str) -> Response:
 def _load_form(session: Session, source: Source) -> SourceForm:
     """Return the form for a source, with its recipients by name."""
     names = load_names(session, source.recipients)
-    return SourceForm(
-        source,
-        project=source.project.slug,
-        recipients=[names.get(id_, id_) for id_ in source.recipients],
-    )
+    recipients = [names.get(id_, id_) for id_ in source.recipients]
+    return SourceForm(source, project=source.project.slug, recipients=recipients)
 
 
 def _render_form(session: Session, form: SourceForm, source: Source | None = None) -> Response:
@@ -232,8 +220,73 @@ def _render_form(session: Session, form: SourceForm, source: Source | None = Non
         "console/sources/source_form.html",
         source=source,
         form=form,
-        error=form.error,
         schemes=list(Scheme),
         selected_scheme=request.values.get("scheme", type=Scheme) or Scheme.GITHUB,
         projects=load_slugs(session),
+    )
+
+
+@blueprint.get("/sources/<source_id>/secret")
+@permission_required(Permission.SOURCES_WRITE)
+def edit_secret(session: Session, source_id: str) -> ResponseReturnValue:
+    """Show the form that sets or replaces the secret, or the secret that was just generated."""
+    source = manage.get_source(session, current_user.admin, source_id)
+    if (secret := take_secret(session)) is None:
+        return _render_secret_form(source)
+    return render_template(
+        "console/sources/source_secret_shown.html",
+        source=source,
+        secret=secret,
+        url=source.build_url(app_state().settings.public_url),
+    )
+
+
+@blueprint.post("/sources/<source_id>/secret")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Save secret")
+def update_secret(session: Session, source_id: str) -> Response:
+    """Save the pasted secret. If there is none and the provider allows it, generate one."""
+    source = manage.get_source(session, current_user.admin, source_id)
+    secret = request.form.get("secret", "").strip()
+    if not secret and source.scheme in CHOSEN_SECRET_SCHEMES:
+        return _generate_secret(session, source)
+    try:
+        _save_secret(session, source, secret)
+    except ValidationFailed as error:
+        message = f"The secret {field_errors(error)['secret']}"
+        return _render_secret_form(source, FormError(errors={"secret": message}))
+    return redirect(url_for(".show", source_id=source_id), 303)
+
+
+@blueprint.post("/sources/<source_id>/revoke-old-secrets")
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Revoke old secret")
+def revoke_old_secrets(session: Session, source_id: str) -> Response:
+    """Stop accepting the secrets that have been replaced."""
+    manage.update_source(
+        session, current_user.admin, app_state().source_secrets, source_id, revoke_old_secrets=True
+    )
+    return redirect(url_for(".show", source_id=source_id), 303)
+
+
+@submit_once
+def _generate_secret(session: Session, source: Source) -> Response:
+    secret = generate_secret(source.scheme)
+    _save_secret(session, source, secret)
+    url = url_for(".edit_secret", source_id=source.public_id, new="secret")
+    return redirect_with_secret(session, url, secret)
+
+
+def _save_secret(session: Session, source: Source, secret: str) -> None:
+    admin, secrets = current_user.admin, app_state().source_secrets
+    revoke = request.form.get("revoke_old") == "yes"
+    manage.update_source(
+        session, admin, secrets, source.public_id, secret=secret, revoke_old_secrets=revoke
+    )
+
+
+def _render_secret_form(source: Source, error: FormError | None = None) -> Response:
+    return render_form(
+        "console/sources/source_secret.html",
+        error=error,
+        source=source,
+        can_generate=source.scheme in CHOSEN_SECRET_SCHEMES,
     )

@@ -9,10 +9,7 @@ from flask import Blueprint, flash, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
-from blueprints.console.common import edit_form
-from blueprints.console.common.guard import permission_required
-from blueprints.console.common.responses import render_form
-from blueprints.console.common.user import current_user
+from blueprints.console.common import current_user, edit_form, permission_required, render_form
 from restante.accounts.projects import list_projects
 from restante.accounts.tenants import change_settings, read_settings
 from restante.models.accounts import AgentProtocol, Tenant
@@ -72,7 +69,6 @@ def _render_settings(session: Session, settings: Tenant, form: SettingsForm) -> 
         "console/tenant/settings.html",
         settings=settings,
         form=form,
-        error=form.error,
         server=app_state().settings,
         projects=projects.items,
         more_projects=projects.next_token is not None,
