@@ -32,7 +32,7 @@ from restante_server.fairness.scheduler import pace
 # Limits on one publish request. A payload counts once for each of its recipients.
 
 MAX_EVENTS = 1000
-MAX_TOTAL_BYTES = 16 * 1024 * 1024
+MAX_TOTAL_BYTES = 32 * 1024 * 1024
 
 _NO_REPORT: frozenset[str] = frozenset()
 ReportedOutcome = Literal["completed", "quarantined", "expired", "cancelled"]

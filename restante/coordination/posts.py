@@ -25,7 +25,7 @@ from restante.storage.clock import database_now
 from restante.storage.loading import get_or_raise
 
 EVENT_TYPE = "meeting_room_post"
-MAX_FANOUT_BYTES = 16 * 1024 * 1024
+MAX_FANOUT_BYTES = 32 * 1024 * 1024
 """The limit on a post's payload size multiplied by its number of recipients."""
 
 
