@@ -48,7 +48,6 @@ from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.members.oidc_client import OidcProvider
 from restante.members.oidc_flow import OidcFlow
-from restante.members.relying_party import RelyingParty
 from restante.models import Model
 from restante.models.auth import KeyPurpose
 from restante.notifications.hub import Hub
@@ -77,6 +76,8 @@ from restante_server.tracing import make_tracer_provider
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
+
+    from restante.members.relying_party import RelyingParty
 
 T = TypeVar("T")
 
@@ -148,7 +149,6 @@ class AppState:
         scheduler: Shares the process fairly between tenants.
         known_clients: The tenants of the client secrets and console sessions that were accepted.
         oidc_flow: Sign-in through the identity provider, or None if none is configured.
-        relying_party: Sign-in with passkeys, or None if they are unavailable.
         egress: The client for outbound HTTP requests.
         challenger: Sends verification challenges to callback URLs.
         webhook_keys: The keys that sign test deliveries.
@@ -177,13 +177,21 @@ class AppState:
     scheduler: Scheduler
     known_clients: LRUCache[bytes, Owner]
     oidc_flow: OidcFlow | None
-    relying_party: RelyingParty | None
     egress: Egress
     challenger: Challenger
     webhook_keys: ServerKeys
     source_secrets: SourceSecrets
     source_refusals: RefusalCounter
     tracer_provider: TracerProvider | None
+
+    @property
+    def relying_party(self) -> RelyingParty | None:
+        """Sign-in with passkeys, or None if they are unavailable."""
+        if self.settings.passkey_obstacle is not None:
+            return None
+        from restante.members import relying_party  # noqa: PLC0415 - webauthn is slow to import.
+
+        return relying_party.RelyingParty(self.settings.public_url, self.settings.secret_keys)
 
 
 def install(app: Flask, settings: Settings) -> AppState:
@@ -237,7 +245,6 @@ def install(app: Flask, settings: Settings) -> AppState:
         ),
         known_clients=LRUCache(MAX_KNOWN_CLIENTS),
         oidc_flow=_make_oidc_flow(settings, database, egress),
-        relying_party=_make_relying_party(settings),
         egress=egress,
         challenger=Challenger(database, egress, CallbackSecrets(settings.secret_keys)),
         webhook_keys=ServerKeys(settings.secret_keys, KeyPurpose.WEBHOOK),
@@ -289,12 +296,6 @@ def _make_oidc_flow(settings: Settings, database: Database, egress: Egress) -> O
     if oidc_config is None:
         return None
     return OidcFlow(database, OidcProvider(oidc_config, egress), settings.secret_keys)
-
-
-def _make_relying_party(settings: Settings) -> RelyingParty | None:
-    if settings.passkey_obstacle is not None:
-        return None
-    return RelyingParty(settings.public_url, settings.secret_keys)
 
 
 def app_state() -> AppState:

@@ -48,6 +48,7 @@ SERVING = (
     "restante_server.serving.application",
     "app",
     "blueprints.mcp.endpoint",
+    "restante.members.relying_party",
 )
 
 

@@ -8,6 +8,8 @@ browsers send.
 from __future__ import annotations
 
 import hashlib
+from dataclasses import dataclass
+from enum import StrEnum
 
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
@@ -24,6 +26,33 @@ from restante.storage.transaction import RetryTransaction, retry_on_duplicate
 MAX_PASSKEYS = 20
 """The number of passkeys that one member can have."""
 MAX_NAME_LENGTH = 64
+
+
+class PasskeyFailure(StrEnum):
+    """The reason why a browser's response was rejected. The value is written to the audit log."""
+
+    INVALID = "the passkey's response could not be verified"
+    CHALLENGE = "the passkey challenge has expired, was already used or is for another request"
+    UNKNOWN = "unknown passkey"
+    OTHER_MEMBER = "the passkey belongs to another member"
+    COUNTER = "the passkey's signature counter did not increase, so it may have been cloned"
+    LOCKED_OUT = "the member is disabled, or the tenant is suspended"
+    DUPLICATE = "the passkey is already registered"
+    TOO_MANY = "the member has too many passkeys"
+
+
+@dataclass(frozen=True, slots=True)
+class PasskeyResponse:
+    """A browser's answer to a challenge.
+
+    Attributes:
+        credential: A `PublicKeyCredential` as JSON text.
+        cookie: The cookie for which the challenge was issued. This is the visitor cookie for a
+            sign-in, and the session cookie otherwise.
+    """
+
+    credential: str
+    cookie: str
 
 
 def check_passkey_name(text: str) -> str:

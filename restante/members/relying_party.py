@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
-from enum import StrEnum
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -31,40 +29,13 @@ from restante.members.passkey_challenges import (
     Challenges,
     mark_used,
 )
-from restante.members.passkeys import MAX_PASSKEYS
+from restante.members.passkeys import MAX_PASSKEYS, PasskeyFailure, PasskeyResponse
 from restante.models.members import LoginMethod, Member, Passkey
 from restante.permissions.roles import SudoRequired
 
 MAX_CREDENTIAL_ID_BYTES = 1_023
 MAX_PUBLIC_KEY_BYTES = 2_048
 _TIMEOUT_MILLISECONDS = int(CHALLENGE_LIFETIME.total_seconds() * 1000)
-
-
-class PasskeyFailure(StrEnum):
-    """The reason why a browser's response was rejected. The value is written to the audit log."""
-
-    INVALID = "the passkey's response could not be verified"
-    CHALLENGE = "the passkey challenge has expired, was already used or is for another request"
-    UNKNOWN = "unknown passkey"
-    OTHER_MEMBER = "the passkey belongs to another member"
-    COUNTER = "the passkey's signature counter did not increase, so it may have been cloned"
-    LOCKED_OUT = "the member is disabled, or the tenant is suspended"
-    DUPLICATE = "the passkey is already registered"
-    TOO_MANY = "the member has too many passkeys"
-
-
-@dataclass(frozen=True, slots=True)
-class PasskeyResponse:
-    """A browser's answer to a challenge.
-
-    Attributes:
-        credential: A `PublicKeyCredential` as JSON text.
-        cookie: The cookie for which the challenge was issued. This is the visitor cookie for a
-            sign-in, and the session cookie otherwise.
-    """
-
-    credential: str
-    cookie: str
 
 
 class _Rejected(Exception):

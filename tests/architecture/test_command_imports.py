@@ -53,7 +53,7 @@ def test_command_does_not_import_unused_modules(command: str) -> None:
 def test_server_does_not_import_what_few_requests_need() -> None:
     imported = list_imports("import app, restante_server.serving.application")
     assert "gunicorn" in imported
-    assert imported & {"alembic", "mcp_types", "blueprints.mcp.tools"} == set()
+    assert imported & {"alembic", "mcp_types", "webauthn", "blueprints.mcp.tools"} == set()
 
 
 def test_client_does_not_import_the_worker() -> None:

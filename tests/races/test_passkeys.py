@@ -11,8 +11,8 @@ from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound
 from restante.members.accounts import create_member
 from restante.members.links import create_link, sign_in_by_link
-from restante.members.passkeys import list_passkeys
-from restante.members.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
+from restante.members.passkeys import PasskeyFailure, PasskeyResponse, list_passkeys
+from restante.members.relying_party import RelyingParty
 from restante.members.sessions import SignedIn, resume_session
 from restante.models.members import LinkPurpose, Member, Role
 from testkit.factories import make_tenant

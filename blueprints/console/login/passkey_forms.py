@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from flask import request
 from sqlalchemy.orm import Session
 
 from blueprints.console.common.cookies import read_cookie
 from blueprints.console.common.responses import url_with_next
 from restante.errors import NotFound
-from restante.members.passkeys import MAX_PASSKEYS
-from restante.members.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
+from restante.members.passkeys import MAX_PASSKEYS, PasskeyFailure, PasskeyResponse
 from restante.members.sessions import SignedIn
 from restante.models.members import Member
 from restante_server.extensions import app_state
+
+if TYPE_CHECKING:
+    from restante.members.relying_party import RelyingParty
 
 FAILURE_MESSAGES = {
     PasskeyFailure.INVALID: "The passkey could not be verified. Try again, and unlock the passkey "

@@ -20,7 +20,7 @@ from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
 from restante.errors import ValidationFailed
 from restante.members import passkeys
-from restante.members.relying_party import PasskeyFailure
+from restante.members.passkeys import PasskeyFailure
 from restante.permissions.roles import SudoRequired
 from restante_server.extensions import app_state
 

@@ -15,7 +15,7 @@ from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
 from restante.members import links
 from restante.members.oidc_users import list_other_members, switch_to_member
-from restante.members.relying_party import PasskeyFailure
+from restante.members.passkeys import PasskeyFailure
 from restante.members.sessions import end_session, resume_session
 from restante_server.extensions import app_state, run_transaction
 

@@ -22,7 +22,7 @@ from blueprints.console.login.passkey_forms import (
 from restante.errors import NotFound
 from restante.members.drafts import read_draft
 from restante.members.links import LinkRejected, reauthenticate_by_link
-from restante.members.relying_party import PasskeyFailure
+from restante.members.passkeys import PasskeyFailure
 from restante.models.members import LoginMethod
 from restante_server.extensions import app_state
 

@@ -11,8 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from sqlalchemy import update
 
 from restante.members.accounts import deactivate_member, get_member, reactivate_member
-from restante.members.passkeys import MAX_PASSKEYS, list_passkeys
-from restante.members.relying_party import PasskeyFailure
+from restante.members.passkeys import MAX_PASSKEYS, PasskeyFailure, list_passkeys
 from restante.models.accounts import Tenant
 from restante.models.members import Member, Passkey, Role
 from tests.blueprints.console.support.browser import (
