@@ -35,11 +35,14 @@ def main() -> None:
     # Imported objects live until exit. Hiding them from the garbage collector cuts start-up by 40%.
     gc.disable()
     words = [word for word in sys.argv[1:] if word != "--"]
-    if words[:1] == ["serve"]:
-        _prepare_for_workers()
-    cli = import_module("restante_server.cli.main")
-    if words:
-        cli.main.commands.get(words[0])  # This imports the subcommand.
+    try:
+        if words[:1] == ["serve"]:
+            _prepare_for_workers()
+        cli = import_module("restante_server.cli.main")
+        if words:
+            cli.main.commands.get(words[0])  # This imports the subcommand.
+    except KeyboardInterrupt:
+        sys.exit("\nAborted!")  # Click does the same once the command runs.
     gc.freeze()
     gc.enable()
     cli.main()

@@ -84,3 +84,20 @@ def test_shell_completes_commands_and_their_options(main: click.Group) -> None:
     complete = ShellComplete(main, {}, "program", "_COMPLETE").get_completions
     assert [item.value for item in complete([], "servi")] == ["service"]
     assert [item.value for item in complete(["service"], "--")] == ["--help"]
+
+
+@pytest.mark.parametrize("module", ["gevent.monkey", "click", "sqlalchemy"])
+def test_ctrl_c_while_the_server_loads_prints_no_traceback(module: str) -> None:
+    program = f"""
+import sys
+from {ENTRY_POINTS["restante"]} import main
+class Interrupt:
+    def find_spec(name, *_):
+        if name == {module!r}:
+            raise KeyboardInterrupt
+sys.meta_path.insert(0, Interrupt)
+main()
+"""
+    command = [sys.executable, "-c", program, "serve", "--help"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (1, "\nAborted!\n")
