@@ -17,7 +17,6 @@ from sqlalchemy.orm import Session
 from restante.accounts import caps
 from restante.accounts.admin import AdminCaller
 from restante.accounts.names import check_slug
-from restante.accounts.tenants import load_tenant
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
@@ -28,6 +27,7 @@ from restante.models.accounts import (
     GrantedScope,
     OnQuarantine,
     Project,
+    Tenant,
 )
 from restante.permissions.principal import CachedProject
 from restante.permissions.roles import Permission
@@ -98,7 +98,9 @@ def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
 def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     """Make every process reload the tenant's projects. Call it in the transaction of the change."""
     # Not a counter, which would repeat its values after a backup is restored.
-    load_tenant(session, tenant_id).projects_revision = new_id()
+    get_or_raise(
+        session, select(Tenant).filter_by(tenant_id=tenant_id)
+    ).projects_revision = new_id()
     session.flush()
 
 

@@ -5,14 +5,20 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import pytest
-
 from tests.architecture.sources import ROOT
 
 
-@pytest.mark.slow
 def test_inbox_imports_without_server_libraries() -> None:
     # A None entry in sys.modules makes importing that name fail.
-    blocked = ["authlib", "cryptography", "flask", "h11", "joserfc", "structlog"]
+    blocked = [
+        "authlib",
+        "cryptography",
+        "flask",
+        "h11",
+        "idna",
+        "joserfc",
+        "pydantic",
+        "structlog",
+    ]
     program = f"import sys; sys.modules.update(dict.fromkeys({blocked})); import restante.inbox"
     subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)

@@ -35,7 +35,7 @@ BY_GUARANTEE = {
 """The tests of each guarantee in the README."""
 
 BY_PACKAGE = {
-    "architecture": "engine_rules first_use state_owner",
+    "architecture": "engine_rules first_use library_imports state_owner",
     "bench": "report results",
     "blueprints": "suspension",
     "blueprints/a2a": "methods",
