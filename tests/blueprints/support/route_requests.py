@@ -244,7 +244,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", f"{ADMIN}/quarantine/discard"): job_of("no"),
     ("POST", f"{ADMIN}/quarantine/redrive"): job_of("fixed"),
     ("GET", f"{ADMIN}/services"): NO_BODY,
-    ("POST", f"{ADMIN}/services"): with_body(name="new", scopes=["tenant:agents:read"]),
+    ("POST", f"{ADMIN}/services"): with_body(name="new-service", scopes=["tenant:agents:read"]),
     ("GET", SERVICE): NO_BODY,
     ("GET", f"{SERVICE}/credentials"): NO_BODY,
     ("POST", f"{SERVICE}/credentials"): with_body(type="public_jwk", public_jwk=JWK),
