@@ -13,6 +13,7 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import locks, rows, timeline, timers, transitions
+from restante.inbox.indexes import without_index
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.timeline import TimelineEntry, TimelineKind
@@ -87,7 +88,7 @@ def load_failed_claims(
         .join_from(InboxEvent, EventFailure, failure.event_id == event.event_id)
         .where(
             event.event_id.in_([decode_id(Prefix.EVENT, public_id) for public_id in event_ids]),
-            failure.recipient_id == agent.id,
+            without_index(failure.recipient_id) == agent.id,
             failure.failed_at >= event.claimed_at,
         )
     )

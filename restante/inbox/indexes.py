@@ -25,7 +25,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, FromClause, Select, UnaryExpression, custom_op, select
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.lifecycle import State
 from restante.models.accounts import Project
@@ -125,13 +125,21 @@ def select_events(entries: FromClause, *columns: Any) -> AnySelect:
     )
 
 
+def without_index(column: QueryableAttribute[bytes]) -> ColumnElement[bytes]:
+    """Keep SQLite from using a condition on this column to search an index. MySQL ignores this.
+
+    SQLite has no statistics here and assumes ten rows per inbox. So it would rather read a whole
+    inbox than look up a long list of event ids. The unary plus is its documented remedy.
+    """
+    return UnaryExpression(column.expression, operator=custom_op("+"), type_=column.type)
+
+
 def select_in_states(*states: State) -> Select[int]:
     """Select the sequence numbers of the queue entries in these states, joined with their `inbox`.
 
     The join goes through the tenant's projects, so that the first three columns of the queue's key
-    match by equality. The unary plus, which MySQL ignores, makes SQLite read the projects first.
+    match by equality. SQLite must read the projects first.
     """
-    project_id = UnaryExpression[bytes](Project.project_id.expression, operator=custom_op("+"))
     return (
         select(QueueEntry.sequence_number)
         .with_hint(QueueEntry, "FORCE INDEX (PRIMARY)", "mysql")
@@ -140,7 +148,7 @@ def select_in_states(*states: State) -> Select[int]:
         .join(
             QueueEntry,
             (QueueEntry.recipient_id == Inbox.recipient_id)
-            & (QueueEntry.project_id == project_id)
+            & (QueueEntry.project_id == without_index(Project.project_id))
             & QueueEntry.state.in_([state.value for state in states]),
         )
     )

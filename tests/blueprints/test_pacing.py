@@ -8,6 +8,7 @@ from unittest.mock import DEFAULT, Mock
 
 import pytest
 from orjson import Fragment, dumps
+from sqlalchemy import event
 
 from blueprints.agents import settle
 from blueprints.console.inboxes import listing
@@ -163,3 +164,23 @@ def test_export_of_agents_is_split(
     _, *lines = browser.post("/inboxes/export", {"csrf": browser.token()}).text.splitlines()
     assert [row[0] for row in csv.reader(lines)] == [*ids, agent.id]
     assert [len(call.args[1]) for call in load.call_args_list] == [2, 1]
+
+
+@pytest.mark.parametrize("outcome", ["ack", "release", "reject"])
+def test_settling_a_batch_does_not_read_the_backlog(
+    world: World, agent: Caller, outcome: str
+) -> None:
+    engine, hundred_instructions = world.state.database.engine, Mock(return_value=0)
+    event.listen(
+        engine, "checkout", lambda db, *_: db.set_progress_handler(hundred_instructions, 100)
+    )
+    fields, costs = {"reason": "no"} if outcome == "reject" else {}, []
+    leases = [lease | fields for lease in claim_new_events(agent, 200)]
+    for batch in (leases[:100], leases[100:]):
+        hundred_instructions.reset_mock()
+        response = agent.post("A/inbox/settle", {outcome: batch})
+        assert response.status_code == 200
+        assert "problem" not in response.text
+        costs.append(hundred_instructions.call_count)
+        agent.post("events", {"events": [build_event(agent, {})] * 1_000})
+    assert 0 < costs[1] < costs[0] + 20

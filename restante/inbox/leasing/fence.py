@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import locks, ordering, rows
+from restante.inbox.indexes import without_index
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import ClaimEnd, LockedEvent, State
 from restante.models.inbox import EventContent, InboxEvent, InboxOutage
@@ -81,7 +82,7 @@ def _compile_lock(row_type: type[LockedEvent], **replaced: Any) -> CompiledState
     columns = locks.columns_of(row_type, **replaced)
     query = rows.join_content(rows.select_by_event_id(*columns)).where(
         InboxEvent.event_id.in_(bindparam("events", expanding=True)),
-        InboxEvent.recipient_id.in_(_RECIPIENTS),
+        without_index(InboxEvent.recipient_id).in_(_RECIPIENTS),
     )
     return CompiledStatement(query.with_for_update(nowait=True), row_type)
 

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id
 from restante.inbox.envelope import EventOptions
+from restante.inbox.indexes import without_index
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import LockedEvent, State, Status
@@ -83,7 +84,7 @@ _WITH_OPTIONS = CompiledStatement(
     .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     .where(
         InboxEvent.event_id.in_(bindparam("events", expanding=True)),
-        InboxEvent.recipient_id.in_(bindparam("recipients", expanding=True)),
+        without_index(InboxEvent.recipient_id).in_(bindparam("recipients", expanding=True)),
         EventContent.options.is_not(None),
     )
 )
