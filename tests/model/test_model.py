@@ -12,6 +12,7 @@ from tests.support.databases import TestDatabase
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_server_matches_reference_model(database: TestDatabase) -> None:
     assert len(search(database, seed=1, sequences=20)) > 500
 
