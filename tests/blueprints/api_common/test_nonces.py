@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
-from blueprints.api_common import endpoint
+from blueprints.api_common import auth
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.storage import transaction
 from tests.blueprints.support.signed_requests import (
@@ -126,7 +126,7 @@ def test_request_counts_as_the_replay_if_a_copy_ran_after_its_rollback(
         store()
 
     intercept(transaction, "commit", partial(fail, Overloaded))
-    intercept(endpoint, "use_up_nonce", let_copy_run)
+    intercept(auth, "use_up_nonce", let_copy_run)
     assert status_and_slug(send(CLAIM)) == REPLAYED
 
 
