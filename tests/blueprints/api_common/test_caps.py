@@ -60,7 +60,7 @@ def test_each_cap_refuses_the_object_after_the_last(
     limits = dict.fromkeys(CREATIONS, 1) | {"agents": 2, "services": 2, "projects": 3}
     lower_caps(monkeypatch, **limits)
     for kind, (path, field, body) in CREATIONS.items():
-        created = manager.post(path, {**body, field: "last"})
+        created = manager.post(path, {**body, field: f"last-{kind}"})
         assert created.status_code == 201, created.text
         refused = manager.post(path, {**body, field: "extra"})
         assert (refused.status_code, refused.json["type"]) == (409, "/problems/limit-reached")

@@ -151,7 +151,7 @@ def test_reads_rollbacks_and_bookkeeping_leave_no_mark(inbox: AgentInbox) -> Non
 
     for _ in range(inbox.database.engine.pool.checkedin()):
         with pytest.raises(ZeroDivisionError):
-            process.run(write_and_fail, delivery=True)
+            process.run(write_and_fail)
     process.page()
     assert process.take() == []
     execute(process, update(Inbox).where(Inbox.head < 0).values(head=0))
@@ -176,7 +176,7 @@ def test_commit_with_unknown_outcome_raises_no_alarm(inbox: AgentInbox, *, commi
         session.connection().execute(update(Inbox).values(head=9))
 
     with pytest.raises(OutcomeUnknown):
-        process.run(write, delivery=True)
+        process.run(write)
     process.publish()
 
 
