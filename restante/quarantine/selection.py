@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox.failures import OVERALL_OUTCOME
+from restante.inbox.indexes import without_index
 from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.models.accounts import Client
@@ -175,7 +176,7 @@ def select_by_filter(
 
     If `to_run` is true, the events will run again, so superseded events are excluded.
     """
-    query = _select_quarantined(tenant_id).where(*filters.conditions())
+    query = _select_quarantined(EventFailure.tenant_id == tenant_id, *filters.conditions())
     if to_run:
         query = query.where(EventFailure.superseded_by.is_(None))
     rows = _load_rows(session, query.limit(MAX_JOB_EVENTS + 1))
@@ -195,7 +196,8 @@ def select_by_ids(
     """
     unique_ids = sorted({event_id for event_id in ids if event_id is not None})
     is_named = EventFailure.event_id.in_(unique_ids)
-    rows = _load_rows(session, _select_quarantined(tenant_id).where(is_named))
+    in_tenant = without_index(EventFailure.tenant_id) == tenant_id
+    rows = _load_rows(session, _select_quarantined(in_tenant, is_named))
     problems: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
     for row in rows:
         problems[row.event_id] = _SUPERSEDED if to_run and row.superseded_by is not None else None
@@ -214,7 +216,7 @@ def _load_rows(session: Session, query: AnySelect) -> list[SelectedEventRow]:
     return list(map(SelectedEventRow._make, session.execute(query).all()))
 
 
-def _select_quarantined(tenant_id: bytes) -> AnySelect:
+def _select_quarantined(*conditions: ColumnElement[bool]) -> AnySelect:
     return (
         select(
             EventFailure.event_id,
@@ -235,7 +237,7 @@ def _select_quarantined(tenant_id: bytes) -> AnySelect:
         .join(Inbox, Inbox.recipient_id == InboxEvent.recipient_id)
         .join(Client, Client.principal_id == InboxEvent.recipient_id)
         .where(
-            EventFailure.tenant_id == tenant_id,
+            *conditions,
             EventFailure.quarantined_at.is_not(None),
             InboxEvent.state == State.QUARANTINED,
         )

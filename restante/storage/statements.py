@@ -99,7 +99,7 @@ class CompiledStatement(Generic[RowT_co]):
         return rows[0] if rows else None
 
     def defer(self, session: Session, values: Values) -> None:
-        """Send an UPDATE with the session's next statement, or at once if the session cannot defer."""
+        """Send a write with the session's next statement, or at once if the session cannot defer."""
         connection = get_connection(session)
         if connection.dialect.name == "sqlite":
             self._sqlite.run(connection, values)

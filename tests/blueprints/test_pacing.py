@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import csv
+from functools import partial
 from typing import Any
 from unittest.mock import DEFAULT, Mock
 
 import pytest
 from orjson import Fragment, dumps
-from sqlalchemy import event
+from sqlalchemy import event, select
 
 from blueprints.agents import settle
 from blueprints.console.inboxes import listing
 from restante.auth.authenticator import CallerChanged
 from restante.errors import Overloaded
+from restante.ids import Prefix, decode_id
+from restante.models.inbox import Inbox
+from restante.quarantine.selection import select_by_ids
 from restante.reporting import inboxes
 from restante.reporting.stats.depths import measure_tenant
 from restante.storage.group_commit import MAX_GROUP_SIZE
@@ -166,14 +170,18 @@ def test_export_of_agents_is_split(
     assert [len(call.args[1]) for call in load.call_args_list] == [2, 1]
 
 
+@pytest.fixture
+def hundred_instructions(world: World, agent: Caller) -> Mock:
+    """Return a mock that SQLite calls after every hundred instructions."""
+    engine, handler = world.state.database.engine, Mock(return_value=0)
+    event.listen(engine, "checkout", lambda db, *_: db.set_progress_handler(handler, 100))
+    return handler
+
+
 @pytest.mark.parametrize("outcome", ["ack", "release", "reject"])
 def test_settling_a_batch_does_not_read_the_backlog(
-    world: World, agent: Caller, outcome: str
+    agent: Caller, hundred_instructions: Mock, outcome: str
 ) -> None:
-    engine, hundred_instructions = world.state.database.engine, Mock(return_value=0)
-    event.listen(
-        engine, "checkout", lambda db, *_: db.set_progress_handler(hundred_instructions, 100)
-    )
     fields, costs = {"reason": "no"} if outcome == "reject" else {}, []
     leases = [lease | fields for lease in claim_new_events(agent, 200)]
     for batch in (leases[:100], leases[100:]):
@@ -183,4 +191,30 @@ def test_settling_a_batch_does_not_read_the_backlog(
         assert "problem" not in response.text
         costs.append(hundred_instructions.call_count)
         agent.post("events", {"events": [build_event(agent, {})] * 1_000})
+    assert 0 < costs[1] < costs[0] + 20
+
+
+def test_superseding_does_not_read_other_keys(agent: Caller, hundred_instructions: Mock) -> None:
+    events = [build_event(agent, {}) | {"supersedes_key": str(n)} for n in range(1_000)]
+    costs = []
+    for backlog in (events[:1], events[1:]):
+        assert agent.post("events", {"events": backlog}).status_code < 300
+        hundred_instructions.reset_mock()
+        assert agent.post("events", {"events": events[:1]}).status_code < 300
+        costs.append(hundred_instructions.call_count)
+    assert 0 < costs[1] < costs[0] + 20
+
+
+def test_selecting_by_id_does_not_read_the_quarantine(
+    world: World, agent: Caller, hundred_instructions: Mock
+) -> None:
+    database, costs = world.state.database, []
+    tenant_id = database.run(lambda session: session.scalar(select(Inbox.tenant_id)))
+    for count in (200, 1_000):
+        leases = claim_new_events(agent, count)
+        agent.post("A/inbox/settle", {"reject": [lease | {"reason": "no"} for lease in leases]})
+        ids = [decode_id(Prefix.EVENT, lease["event_id"]) for lease in leases[:200]]
+        hundred_instructions.reset_mock()
+        database.run(partial(select_by_ids, tenant_id=tenant_id, ids=ids, to_run=True))
+        costs.append(hundred_instructions.call_count)
     assert 0 < costs[1] < costs[0] + 20

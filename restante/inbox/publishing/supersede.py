@@ -42,6 +42,7 @@ class _LinkRow(NamedTuple):
     project_id: bytes
     event_id: bytes
     key_hash: bytes | None
+    supersedes: bytes
 
 
 def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> None:
@@ -140,18 +141,15 @@ def _supersede(
             if not row.superseded:
                 session.execute(_MARK, rows.primary_key(row))
             event_ids.remove(row.event_id)  # After a redrive, it can be superseded again.
-    if event_ids:
-        session.execute(
-            delete(SupersedeKey).where(
-                SupersedeKey.recipient_id.in_(sorted({link.recipient_id for link in links})),
-                SupersedeKey.event_id.in_(sorted(event_ids)),
-            )
-        )
+    for link in links:
+        if link.event_id in event_ids:
+            _DELETE_LINK.defer(session, link._asdict())
 
 
 _LOCK_LINKS = CompiledStatement(
     select(SupersedeKey.recipient_id, SupersedeKey.project_id, SupersedeKey.event_id)
     .add_columns(SupersedeKey.ordering_hash.label("key_hash"))
+    .add_columns(SupersedeKey.key_hash.label("supersedes"))
     # For a small table the optimiser may choose a plan that locks the rows of other inboxes.
     .with_hint(SupersedeKey, "FORCE INDEX (PRIMARY)", "mysql")
     .where(SupersedeKey.recipient_id.in_(bindparam("recipients", expanding=True)))
@@ -160,5 +158,13 @@ _LOCK_LINKS = CompiledStatement(
     )
     .with_for_update(),
     _LinkRow,
+)
+_DELETE_LINK = CompiledStatement(
+    delete(SupersedeKey).where(
+        SupersedeKey.recipient_id == bindparam("recipient_id"),
+        SupersedeKey.project_id == bindparam("project_id"),
+        SupersedeKey.key_hash == bindparam("supersedes"),
+        SupersedeKey.event_id == bindparam("event_id"),
+    )
 )
 _MARK = rows.update_by_pk().where(*rows.WHERE_PK).values(superseded=True)
