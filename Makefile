@@ -32,9 +32,10 @@ test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon
 test-integration: test-tools ## Run the main tests with MySQL, MariaDB, a browser, both SDKs and the coding agents
 	@exec $(BIN)/python -m pytest --tier integration $(PYTEST_ARGS)
 
+# The tests on older versions of MySQL may take 1,800 seconds each.
 .PHONY: test-all
 test-all: test-tools ## Run all other tests: exhaustive checks, proxies, other clients and faults (options: PYTEST_ARGS=--all-databases)
-	@exec $(BIN)/python -m pytest --tier rest $(PYTEST_ARGS)
+	@exec $(BIN)/python -m pytest --tier rest -o faulthandler_timeout=1860 $(PYTEST_ARGS)
 
 .PHONY: test-tools
 test-tools: venv ## Download the programs that the slower tests need; as root, also install MariaDB and Chromium

@@ -16,6 +16,7 @@ from blueprints.console.inboxes import listing
 from restante.auth.authenticator import CallerChanged
 from restante.errors import Overloaded
 from restante.ids import Prefix, decode_id
+from restante.inbox.publishing import presence
 from restante.models.inbox import Inbox
 from restante.quarantine.selection import select_by_ids
 from restante.reporting import inboxes
@@ -194,7 +195,11 @@ def test_settling_a_batch_does_not_read_the_backlog(
     assert 0 < costs[1] < costs[0] + 20
 
 
-def test_superseding_does_not_read_other_keys(agent: Caller, hundred_instructions: Mock) -> None:
+def test_superseding_does_not_read_other_keys(
+    agent: Caller, hundred_instructions: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # When this cache expires, a publish counts the pending events for its response.
+    monkeypatch.setattr(presence, "_CACHE_SECONDS", float("inf"))
     events = [build_event(agent, {}) | {"supersedes_key": str(n)} for n in range(1_000)]
     costs = []
     for backlog in (events[:1], events[1:]):
