@@ -102,7 +102,10 @@ def test_agent_handles_each_event_once_despite_faults(tmp_path: Path) -> None:
     random = Random(seed)
     for number in range(40):
         inbox.publish({"n": number}, ordering_key=f"k{number % 4}")
-    plan = [random.choice(FAULTS) if random.random() < 0.35 else None for _ in range(200)]
+    # A token and the ten events of a key need eleven good responses. So with any seed, the agent
+    # gets past the first round and meets every kind of fault.
+    one_round = [*FAULTS, *[None] * 10]
+    plan = [fault for _ in range(13) for fault in random.sample(one_round, len(one_round))]
     faults = Faults(inbox, plan)
     seen: list[int] = []
 
