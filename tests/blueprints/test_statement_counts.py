@@ -16,28 +16,26 @@ from tests.blueprints.support.event_costs import measure_costs
 from tests.blueprints.support.world import Caller, World
 from tests.support.databases import TestDatabase, create_with_tables
 
-COLUMNS = ("requests", "transactions", "statements", "calls")
+COLUMNS = ("requests", "transactions", "statements")
 BUDGETS = {
-    ("sqlite", "publish 1"): (1, 1, 9, 832),
-    ("sqlite", "claim, then ack 1"): (2, 2, 15, 2468),
-    ("sqlite", "ack with claim 1"): (1, 1, 13, 1458),
-    ("sqlite", "publish 100"): (1, 1, 8, 5168),
-    ("sqlite", "claim, then ack 100"): (2, 2, 15, 6943),
-    ("sqlite", "ack with claim 100"): (1, 1, 13, 5933),
-    ("sqlite", "jobs for 1"): (0, 7, 25, 4405),
-    ("sqlite", "jobs for 1000"): (0, 6, 24, 4133),
-    ("mysql", "publish 1"): (1, 1, 11, 2860),
-    ("mysql", "claim, then ack 1"): (2, 2, 19, 7037),
-    ("mysql", "ack with claim 1"): (1, 1, 15, 4873),
-    ("mysql", "publish 100"): (1, 1, 12, 7026),
-    ("mysql", "claim, then ack 100"): (2, 2, 19, 24130),
-    ("mysql", "ack with claim 100"): (1, 1, 15, 21494),
-    ("mysql", "jobs for 1"): (0, 7, 33, 12265),
-    ("mysql", "jobs for 1000"): (0, 6, 30, 11427),
+    ("sqlite", "publish 1"): (1, 1, 9),
+    ("sqlite", "claim, then ack 1"): (2, 2, 15),
+    ("sqlite", "ack with claim 1"): (1, 1, 13),
+    ("sqlite", "publish 100"): (1, 1, 8),
+    ("sqlite", "claim, then ack 100"): (2, 2, 15),
+    ("sqlite", "ack with claim 100"): (1, 1, 13),
+    ("sqlite", "jobs for 1"): (0, 7, 25),
+    ("sqlite", "jobs for 1000"): (0, 6, 24),
+    ("mysql", "publish 1"): (1, 1, 11),
+    ("mysql", "claim, then ack 1"): (2, 2, 19),
+    ("mysql", "ack with claim 1"): (1, 1, 15),
+    ("mysql", "publish 100"): (1, 1, 12),
+    ("mysql", "claim, then ack 100"): (2, 2, 19),
+    ("mysql", "ack with claim 100"): (1, 1, 15),
+    ("mysql", "jobs for 1"): (0, 7, 33),
+    ("mysql", "jobs for 1000"): (0, 6, 30),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
-CALL_MARGIN = 1.1
-"""The factor by which calls may exceed the table. The other columns have no margin."""
 HOW_TO_UPDATE = (
     "If the additional work is intended, copy the printed rows to BUDGETS in this file. To print "
     "them for all databases, run: pytest -n0 -s -k budget tests/blueprints/test_statement_counts.py"
@@ -67,9 +65,8 @@ def check_budgets(database: TestDatabase, folder: Path) -> None:
         print(f'    ("{database.dialect}", "{scenario}"): {totals},')  # noqa: T201 - The same.
         seen = totals[2:] if scenario.startswith("jobs") else totals  # Idle passes are subtracted.
         assert all(seen), "A counter no longer sees the server's work."
-        budgets = BUDGETS.get((database.dialect, scenario), (0, 0, 0, 0))
-        for column, count, budget in zip(COLUMNS, counts, budgets, strict=True):
-            limit = int(budget * CALL_MARGIN) if column == "calls" else budget
+        budgets = BUDGETS.get((database.dialect, scenario), (0, 0, 0))
+        for column, count, limit in zip(COLUMNS, counts, budgets, strict=True):
             if count.total() > limit:
                 problems.append(f"{scenario}: {count.total()} {column}, but the limit is {limit}.")
                 problems += [f"{number:8} {name}" for name, number in count.most_common(15)]

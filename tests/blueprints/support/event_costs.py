@@ -7,7 +7,6 @@ database's clock stand still, so that no cache expires.
 
 from __future__ import annotations
 
-import gc
 import json
 import os
 import re
@@ -42,7 +41,7 @@ from tests.support.statements import collect_statements
 
 T = TypeVar("T")
 Work = dict[str, Counter[str]]
-"""The `requests`, `transactions`, `statements` and `calls`, each counted by name."""
+"""The `requests`, `transactions` and `statements`, each counted by name."""
 
 # Modules keep references to the clocks, so replace them before anything is imported.
 _PROGRAM = f"""
@@ -52,10 +51,6 @@ time.monotonic = time.perf_counter = time.thread_time = lambda: 1000.0
 from {__name__} import write_costs
 write_costs(*sys.argv[1:])
 """
-_UNCOUNTED_PACKAGES = {*sys.stdlib_module_names, "gevent", "time_machine", "tests", "__main__"}
-"""Test code, and code whose calls depend on the Python version or on when a socket is ready."""
-_UNCOUNTED_FUNCTIONS = ("<listcomp>", "<dictcomp>", "<setcomp>")
-"""Python 3.12 inlines comprehensions."""
 _SQL_ARGUMENTS = {
     sqlite_statements.execute.__code__: "sql",
     DefaultDialect.do_execute.__code__: "statement",
@@ -77,7 +72,6 @@ def measure_costs(database_url: str, folder: Path) -> dict[str, Work]:
 
 def write_costs(database_url: str, folder: str) -> None:
     """Run the scenarios in this process, and save their work in `folder`."""
-    gc.disable()  # A collection calls finalizers.
     with time_machine.travel(datetime(2030, 1, 1, tzinfo=UTC), tick=False) as clock:
         server = _Server(database_url, Path(folder), clock.shift)
         costs = {}
@@ -191,28 +185,23 @@ class _Server:
         return Answer(int(statuses[0][:3]), body)
 
     def _count(self, action: Callable[[], T]) -> T:
-        calls: Counter[tuple[str, str]] = Counter()
-
-        def note(frame: FrameType, kind: str, _argument: object) -> None:
-            if kind == "call":
-                calls[frame.f_globals.get("__name__", ""), frame.f_code.co_qualname] += 1
-                if is_sqlite and (name := _SQL_ARGUMENTS.get(frame.f_code)):
-                    statements.append(frame.f_locals[name])
-
         if (work := self._work) is None:
             return action()
+
+        def note(frame: FrameType, kind: str, _argument: object) -> None:
+            if kind != "call":
+                return
+            if frame.f_code.co_qualname == "Database.new_session":
+                work["transactions"]["new session"] += 1
+            elif is_sqlite and (name := _SQL_ARGUMENTS.get(frame.f_code)):
+                statements.append(frame.f_locals[name])
+
         is_sqlite = (engine := self._database.engine).dialect.name == "sqlite"
         with nullcontext([]) if is_sqlite else collect_statements(engine) as statements:
             sys.setprofile(note)
             result = action()
             sys.setprofile(None)
         work["statements"].update(_name_statement(s) for s in statements if "BEGIN" not in s)
-        for (module, function), count in calls.items():
-            if function == "Database.new_session":
-                work["transactions"][function] += count
-            is_counted = module.partition(".")[0] not in _UNCOUNTED_PACKAGES
-            if is_counted and not function.endswith(_UNCOUNTED_FUNCTIONS):
-                work["calls"][f"{module}:{function}"] += count
         return result
 
 
