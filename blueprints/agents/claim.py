@@ -96,9 +96,9 @@ class ClaimRequest(SettleRequest):
     )
     probe: bool = Field(
         default=False,
-        description="Of the next 100 claimable events, return those first that were never claimed, "
-        "and then those that were claimed longest ago. Use it with a `limit` of 1 during an outage, "
-        "to try a different event each time.",
+        description="Of the first and the last 100 claimable events, return those first that were "
+        "never claimed, and then those that were claimed longest ago. Use it with a `limit` of 1 "
+        "during an outage, to try a different event each time.",
     )
     lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,

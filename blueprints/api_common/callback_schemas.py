@@ -45,11 +45,11 @@ class Callback(responses.ResponseModel):
     )
     circuit: Literal["closed", "open", "half_open"] = Field(
         description="The state of the circuit breaker. `closed`: deliveries are sent normally. "
-        "`open`: deliveries are paused until `next_try_at`. `half_open`: the server sends one "
+        "`open`: deliveries are paused after a failure. `half_open`: the server sends one "
         "trial delivery."
     )
     next_try_at: responses.UtcTimestamp | None = Field(
-        description="When the server will retry after a failure."
+        description="The latest time at which the server will try again after a failure."
     )
     suspended_at: responses.UtcTimestamp | None
     delivered_at: responses.UtcTimestamp | None = Field(
@@ -122,8 +122,8 @@ class CallbackAttempt(responses.ResponseModel):
     outcome: Literal["delivered", "accepted", "gone", "refused", "failed"] = Field(
         description="`delivered`: the delivery succeeded. `accepted`: the receiver returned 202 "
         "and will settle the event itself. `gone`: it returned 410. `refused`: it returned 400, "
-        "409, 413 or 422, which counts as a failed attempt of the event. `failed`: it returned "
-        "another status or did not respond, which counts only against the callback."
+        "409, 413 or 422, or it is up and fails for this event. That uses one of the event's attempts. "
+        "`failed`: it returned another status or did not respond, which counts only against the callback."
     )
     status: int | None = Field(
         description="The HTTP status of the response, or null if there was no response."

@@ -16,15 +16,21 @@ from functools import partial
 from typing import Any
 
 import orjson
-from sqlalchemy import false, insert, select, update
+from sqlalchemy import false, insert, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action
-from restante.callbacks import callbacks
+from restante.callbacks import bad_events, callbacks
 from restante.callbacks.circuit_breaker import CIRCUIT_TRANSITIONS, CircuitEvent
-from restante.callbacks.delivery import Delivery, DeliveryResult, compute_backoff
+from restante.callbacks.delivery import (
+    MAX_BACKOFF,
+    Delivery,
+    DeliveryResult,
+    compute_backoff,
+    compute_pause,
+)
 from restante.callbacks.excerpts import store_excerpt
 from restante.callbacks.registration import suspend
 from restante.callbacks.scheduler import IDLE_DELAY, CallbackLease
@@ -38,7 +44,9 @@ from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.models.callbacks import (
     Callback,
     CallbackAttempt,
+    CallbackMode,
     CallbackStatus,
+    Circuit,
     DeliveryOutcome,
     NetworkCause,
 )
@@ -76,13 +84,16 @@ def record_attempt(
     now, continues, next_at = database_now(session), False, None
     if hook.lease_generation == lease.generation and hook.status is CallbackStatus.ACTIVE:
         continues = _apply_result(session, hook, result, now)
-        next_at = None if continues else hook.due_at
+        next_at = None if continues else hook.next_try_at
     if continues and delivery.event_id is None:
         hook.notified_cursor = delivery.cursor
+    if result.outcome.is_success:
+        hook.accepted_position = max(hook.accepted_position, delivery.position)
     if continues and final_concurrency is not None:
         continues = False
         hook.due_at, hook.concurrency = now + IDLE_DELAY, final_concurrency
     session.flush()
+    _record_evidence(session, hook, delivery, result, now)
     attempt_id, event_id = new_id(), delivery.event_id
     columns = {"event_id": event_id, "at": now, "attempt": delivery.attempt, "next_at": next_at}
     insert_attempt(session, attempt_id, hook.id, result, **columns)
@@ -122,21 +133,23 @@ def insert_attempt(
 
 def release_unsent(session: Session, delivery: Delivery) -> None:
     """Release the event of a delivery that was not sent."""
-    _try_settle(session, delivery, _build_release(delivery))
+    _try_settle(session, delivery, _build_release(delivery, RELEASE_DELAY))
 
 
 def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle: bool) -> None:
-    """End a lease. The callback is due again immediately, or after one second if it was idle."""
+    """End a lease. The callback is due again immediately, or after a pause if it was idle."""
+    query = select(Callback).where(Callback.callback_id == lease.callback.id)
+    hook = session.scalars(query.with_for_update()).one()
+    if hook.lease_generation != lease.generation or hook.status is not CallbackStatus.ACTIVE:
+        return
     now = database_now(session)
-    session.execute(
-        update(Callback)
-        .where(
-            Callback.callback_id == lease.callback.id,
-            Callback.lease_generation == lease.generation,
-            Callback.status == CallbackStatus.ACTIVE,
-        )
-        .values(due_at=now + IDLE_DELAY if idle else now, concurrency=concurrency)
-    )
+    hook.due_at = now + IDLE_DELAY if idle else now
+    hook.concurrency = concurrency
+    hook.circuit = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.IDLE]
+    if hook.circuit is Circuit.OPEN and hook.retry_at is not None and hook.retry_at > now:
+        # Every event is in its backoff, but a new one must not wait for that.
+        hook.due_at = min(hook.retry_at, now + compute_pause(hook.failures))
+    session.flush()
 
 
 def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | None) -> bool:
@@ -160,21 +173,48 @@ def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement 
         case DeliveryOutcome.ACCEPTED:
             return None
         case DeliveryOutcome.REFUSED:
-            failure = Failure(
-                f"callback_{result.status}",
-                f"The callback endpoint returned HTTP {result.status}.",
-                EventOutcome.FAILED,
-            )
-            return Release(delivery.event_id, delivery.generation, error=failure)
+            return Release(delivery.event_id, delivery.generation, error=_describe_failure(result))
+        case DeliveryOutcome.FAILED if delivery.evidence.is_overtaken:
+            # The event is first in the queue, so it would fail again after each success.
+            pause = max(result.retry_after or timedelta(0), compute_pause(1))
+            delay = pause + compute_backoff(delivery.evidence.failures, pause)
+            return _build_release(delivery, min(delay, MAX_BACKOFF))
         case _:
-            return _build_release(delivery)
+            return _build_release(delivery, RELEASE_DELAY)
 
 
-def _build_release(delivery: Delivery) -> Settlement | None:
+def _describe_failure(result: DeliveryResult) -> Failure:
+    if result.status is not None:
+        message = f"The callback endpoint returned HTTP {result.status}."
+        outcome = EventOutcome.FAILED if result.is_rejection else EventOutcome.UNKNOWN
+        return Failure(f"callback_{result.status}", message, outcome)
+    if result.is_timeout:
+        return Failure("callback_timeout", "The callback endpoint did not respond in time.")
+    return Failure("callback_no_response", "The callback endpoint sent no valid response.")
+
+
+def _build_release(delivery: Delivery, delay: timedelta) -> Settlement | None:
     if delivery.event_id is None:
         return None
-    delay = RELEASE_DELAY.total_seconds()
-    return Release(delivery.event_id, delivery.generation, delay_seconds=delay)
+    return Release(delivery.event_id, delivery.generation, delay_seconds=delay.total_seconds())
+
+
+def _record_evidence(
+    session: Session, hook: Callback, delivery: Delivery, result: DeliveryResult, now: datetime
+) -> None:
+    if delivery.event_id is None or result.is_rejection:
+        return
+    if not result.outcome.is_success:
+        bad_events.record_failure(
+            session,
+            hook,
+            delivery.event_id,
+            position=delivery.position,
+            retry_at=hook.next_try_at or now,
+            stops_endpoint=result.stopped_endpoint,
+        )
+    elif delivery.evidence.failures:
+        bad_events.forget_failures(session, hook, delivery.event_id)
 
 
 def _apply_result(session: Session, hook: Callback, result: DeliveryResult, now: datetime) -> bool:
@@ -191,17 +231,29 @@ def _apply_result(session: Session, hook: Callback, result: DeliveryResult, now:
         hook.failures += 1
         hook.failing_since = hook.failing_since or now
         hook.circuit, hook.concurrency = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.FAILED], 1
-        # Wait until the released event is claimable again, so that it is sent first.
-        hook.due_at = now + max(compute_backoff(hook.failures, result.retry_after), RELEASE_DELAY)
+        _schedule_retry(hook, result, now)
         hook.lease_generation += 1
         return False
     hook.failures, hook.failing_since = 0, None
     hook.circuit = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.ANSWERED]
     if result.outcome is DeliveryOutcome.REFUSED:
         hook.rejections += 1
+        # If this was the start of an outage after all, a probe finds out before more attempts are used.
+        hook.retry_at = None if result.is_rejection else now
     else:
-        hook.rejections, hook.delivered_at = 0, now
+        hook.rejections, hook.delivered_at, hook.retry_at = 0, now, None
     return True
+
+
+def _schedule_retry(hook: Callback, result: DeliveryResult, now: datetime) -> None:
+    """Set when a failing callback may try another event, and when it may repeat this request."""
+    pause = compute_pause(hook.failures)
+    if result.is_rate_limited:
+        pause = max(pause, result.retry_after or pause)
+    hook.retry_at = now + max(pause, compute_backoff(hook.failures, result.retry_after))
+    hook.due_at = now + pause if hook.mode is CallbackMode.DELIVER else hook.retry_at
+    if result.is_rate_limited and hook.failures == 1:
+        hook.retry_at = None  # The event keeps its turn, or later ones would use up the rate.
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
 """Build the challenges that verify a callback's receiver, and check the responses.
 
-One host receives at most ten challenges in any hour, across all tenants and nodes.
+One host is verified at most ten times in any hour, across all tenants and nodes. The relay also
+uses challenges to see whether an approved endpoint is up, and those do not count.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The circuit breaker and the adaptive concurrency of a callback.
 
-A failed delivery opens the circuit. After the backoff, one delivery probes the receiver. A callback
+A failed delivery opens the circuit. After a pause, one delivery probes the receiver. A callback
 that is approved, resumed or has recovered starts with one delivery at a time. Its concurrency
 doubles after each batch that is answered quickly.
 """
@@ -19,17 +19,20 @@ class CircuitEvent(StrEnum):
     LEASED = "turn"  # A relay leased the callback, so any backoff has ended.
     ANSWERED = "answered"
     FAILED = "failed"  # Any failure that counts against the endpoint.
+    IDLE = "idle"  # The lease ended because no event was due.
 
 
 CIRCUIT_TRANSITIONS: Mapping[tuple[Circuit, CircuitEvent], Circuit] = {
     (Circuit.CLOSED, CircuitEvent.LEASED): Circuit.CLOSED,
     (Circuit.CLOSED, CircuitEvent.ANSWERED): Circuit.CLOSED,
     (Circuit.CLOSED, CircuitEvent.FAILED): Circuit.OPEN,
+    (Circuit.CLOSED, CircuitEvent.IDLE): Circuit.CLOSED,
     (Circuit.OPEN, CircuitEvent.LEASED): Circuit.HALF_OPEN,
     # The previous relay was killed before it recorded the probe's result.
     (Circuit.HALF_OPEN, CircuitEvent.LEASED): Circuit.HALF_OPEN,
     (Circuit.HALF_OPEN, CircuitEvent.ANSWERED): Circuit.CLOSED,
     (Circuit.HALF_OPEN, CircuitEvent.FAILED): Circuit.OPEN,
+    (Circuit.HALF_OPEN, CircuitEvent.IDLE): Circuit.OPEN,
 }
 """The possible transitions. A failure ends the lease, so an open circuit receives no results."""
 

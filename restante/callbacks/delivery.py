@@ -14,15 +14,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
-from typing import Any
+from http import HTTPStatus
+from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import func
 from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
+from restante.callbacks.bad_events import EventChooser, Evidence
 from restante.callbacks.scheduler import (
     CallbackLease,
+    find_leased_callback,
     is_current,
     list_callback_projects,
     load_active_agents,
@@ -30,12 +33,12 @@ from restante.callbacks.scheduler import (
 from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.signing import Message, WebhookKeys
 from restante.egress.client import EgressResponse
-from restante.ids import Prefix, decode_id
+from restante.ids import Prefix, parse_id
 from restante.inbox import indexes
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
-from restante.models.callbacks import CallbackMode, DeliveryOutcome, NetworkCause
+from restante.models.callbacks import Callback, CallbackMode, DeliveryOutcome, NetworkCause
 from restante.models.inbox import LeaseEntry
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
@@ -43,6 +46,10 @@ from restante.storage.clock import database_now
 MAX_BACKOFF = timedelta(minutes=14)
 """Leaves a minute to deliver within 15 minutes of an endpoint's return."""
 BASE_BACKOFF = timedelta(seconds=2)
+PAUSES_SECONDS = (2, 6, 20, 36)
+"""The pause after each consecutive failure, before another event is tried. The last one repeats."""
+POSITIONS_PER_LEASE = 1000
+"""More than the deliveries of one lease, so that positions only grow."""
 _EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
 _SECONDS = re.compile(r"[0-9]+")
 
@@ -51,7 +58,8 @@ def classify_status(status: int, *, carried_event: bool = True) -> DeliveryOutco
     """Classify the HTTP status of a receiver's response.
 
     Statuses such as 401, 403 and 404 often come from a proxy and would be the same for every event,
-    so they count against the endpoint. So does every error for a notification, which has no event.
+    so they count against the endpoint until `bad_events` has evidence against the event. Every error
+    for a notification counts against the endpoint.
     """
     if status == 202:
         return DeliveryOutcome.ACCEPTED
@@ -64,8 +72,14 @@ def classify_status(status: int, *, carried_event: bool = True) -> DeliveryOutco
     return DeliveryOutcome.FAILED
 
 
+def compute_pause(failures: int) -> timedelta:
+    """Return how long a callback sends nothing after this many consecutive failures."""
+    seconds = PAUSES_SECONDS[min(failures, len(PAUSES_SECONDS)) - 1]
+    return timedelta(seconds=seconds * random.uniform(0.8, 1))  # noqa: S311 - Jitter needs no secure randomness.
+
+
 def compute_backoff(failures: int, requested: timedelta | None) -> timedelta:
-    """Return the backoff after consecutive failures: full jitter, but at least `requested`."""
+    """Return the wait before the same request is repeated: full jitter, but at least `requested`."""
     ceiling: timedelta = min(MAX_BACKOFF, BASE_BACKOFF * 2 ** min(failures, 20))
     jittered: timedelta = ceiling * random.uniform(0, 1)  # noqa: S311 - Jitter needs no secure randomness.
     return jittered if requested is None else max(jittered, requested)
@@ -95,7 +109,10 @@ class LeaseEnded(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Delivery(Message):
-    """One callback request. If `event_id` is None, it is a notification of events up to `cursor`."""
+    """One callback request. If `event_id` is None, it is a notification of events up to `cursor`.
+
+    `position` is an event's place in the order in which the callback's requests are sent.
+    """
 
     agent: Principal
     cursor: int
@@ -105,6 +122,8 @@ class Delivery(Message):
     has_ordering_key: bool = False
     traceparent: str | None = None
     project_id: bytes | None = None
+    position: int = 0
+    evidence: Evidence = field(default_factory=Evidence)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +146,8 @@ class DeliveryResult:
         cause: Why there was no response.
         request_headers: The headers that were signed and sent, including the signatures.
         response_body: The first 4 KiB of the response.
+        reports_outage: Whether the response has the header `Restante-Outcome: outage`.
+        stopped_endpoint: Whether the endpoint answered neither this request nor a challenge after it.
     """
 
     outcome: DeliveryOutcome
@@ -136,6 +157,40 @@ class DeliveryResult:
     cause: NetworkCause | None = None
     request_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     response_body: bytes = field(default=b"", repr=False)
+    reports_outage: bool = False
+    stopped_endpoint: bool = False
+
+    @property
+    def is_rate_limited(self) -> bool:
+        """Return whether the receiver asked for fewer requests (RFC 6585, section 4)."""
+        return self.status == HTTPStatus.TOO_MANY_REQUESTS
+
+    @property
+    def is_rejection(self) -> bool:
+        """Return whether the status itself says that the event is at fault."""
+        return self.outcome is DeliveryOutcome.REFUSED and self.status in _EVENT_ERROR_STATUSES
+
+    @property
+    def is_timeout(self) -> bool:
+        """Return whether the relay or a gateway stopped waiting for the receiver."""
+        return self.cause is NetworkCause.TIMEOUT or self.status == HTTPStatus.GATEWAY_TIMEOUT
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Return whether the receiver may have got the request, but sent no response of its own."""
+        is_broken = self.cause is NetworkCause.PROTOCOL or self.status == HTTPStatus.BAD_GATEWAY
+        return is_broken or self.is_timeout
+
+    @property
+    def is_ambiguous(self) -> bool:
+        """Return whether this is a failure that either the event or an outage may have caused."""
+        if (
+            self.outcome is not DeliveryOutcome.FAILED
+            or self.is_rate_limited
+            or self.reports_outage
+        ):
+            return False
+        return self.status is not None or self.is_unanswered
 
 
 def consumer_name(lease: CallbackLease) -> str:
@@ -150,77 +205,111 @@ def prepare_batch(
     secrets: CallbackSecrets,
     *,
     limit: int = 1,
+    sent: int = 0,
 ) -> DeliveryBatch:
     """Claim up to `limit` events, or build a notification, and return the deliveries.
 
     The agent's grants and status and the callback's status are checked for every batch. The batch
-    is empty if there is nothing to send.
+    is empty if there is nothing to send. `sent` counts the lease's earlier deliveries.
 
     Raises:
         LeaseEnded: The lease is no longer current.
     """
-    hook = lease.callback
-    if not is_current(session, lease):
+    hook = find_leased_callback(session, lease)
+    if hook is None:
         raise LeaseEnded
     agent = load_active_agents(session, [hook.agent_id]).get(hook.agent_id)
     if agent is None or not list_callback_projects(agent, hook):
         return EMPTY_BATCH
-    if hook.mode is CallbackMode.DELIVER:
-        bodies, remaining = _claim_events(session, lease, agent, limit)
-    else:
+    if hook.mode is CallbackMode.NOTIFY:
         notice = {"type": "inbox_updated", "agent_id": agent.public_id, "cursor_hint": lease.head}
-        bodies, remaining = [orjson.dumps(notice)], 0
-    if not bodies:
+        signer, now = _load_signer(session, lease, keys, secrets)
+        message_id = f"{hook.public_id}_{lease.generation}"
+        notification = Delivery(message_id, orjson.dumps(notice), signer, now, agent, lease.head)
+        return DeliveryBatch([notification], is_last=True)
+    events, remaining = _claim_events(session, lease, hook, agent, limit)
+    if not events:
         return EMPTY_BATCH
-    if not is_current(session, lease, locked=True):
-        raise LeaseEnded
-    now = database_now(session)
-    kid, key = keys.get_signing_key(session, now)
-    signer = WebhookKeys(kid, key, secrets.load_live(session, hook.id, now))
-    deliveries = [_build_delivery(lease, agent, body, signer, now) for body in bodies]
+    signer, now = _load_signer(session, lease, keys, secrets)
+    deliveries = [
+        _build_delivery(lease, agent, event, signer, now, position)
+        for position, event in enumerate(events, lease.generation * POSITIONS_PER_LEASE + sent)
+    ]
     # Acking an event with an ordering key makes the key's next event claimable.
     return DeliveryBatch(
         deliveries, is_last=not remaining and not any(item.has_ordering_key for item in deliveries)
     )
 
 
+class _ClaimedEvent(NamedTuple):
+    body: bytes
+    fields: dict[str, Any]
+    evidence: Evidence
+
+
 def _claim_events(
-    session: Session, lease: CallbackLease, agent: Principal, limit: int
-) -> tuple[list[bytes], int]:
+    session: Session, lease: CallbackLease, hook: Callback, agent: Principal, limit: int
+) -> tuple[list[_ClaimedEvent], int]:
     """Claim events within the callback's `max_in_flight`. Returns them and the number still claimable."""
-    available = min(limit, lease.callback.max_in_flight - _count_in_flight(session, lease))
+    in_flight = _count_in_flight(session, lease)
+    available = min(limit, hook.max_in_flight - in_flight)
     if available <= 0:
         return [], 0
+    chooser = EventChooser(session, hook)
     request = ClaimOptions(
-        projects=list_callback_projects(agent, lease.callback),
+        projects=list_callback_projects(agent, hook),
         limit=available,
+        probe=chooser.is_probing,
+        choose=chooser.choose,
         lease_seconds=EVENT_LEASE_SECONDS,
         consumer=consumer_name(lease),
     )
     claimed = claim(session, agent, request)
-    return claimed.events, claimed.claimable
+    is_only_event = len(claimed.events) + claimed.claimable + in_flight == 1
+    events = []
+    for body in claimed.events:
+        fields = orjson.loads(body)
+        event_id = parse_id(Prefix.EVENT, fields["event_id"])
+        evidence = chooser.get_evidence(event_id, is_only_event=is_only_event)
+        events.append(_ClaimedEvent(body, fields, evidence))
+    return events, claimed.claimable
+
+
+def _load_signer(
+    session: Session, lease: CallbackLease, keys: ServerKeys, secrets: CallbackSecrets
+) -> tuple[WebhookKeys, datetime]:
+    """Lock the callback, and return its signing keys and the database's time. Raises LeaseEnded."""
+    if not is_current(session, lease, locked=True):
+        raise LeaseEnded
+    now = database_now(session)
+    kid, key = keys.get_signing_key(session, now)
+    return WebhookKeys(kid, key, secrets.load_live(session, lease.callback.id, now)), now
 
 
 def _build_delivery(
-    lease: CallbackLease, agent: Principal, body: bytes, signer: WebhookKeys, now: datetime
+    lease: CallbackLease,
+    agent: Principal,
+    event: _ClaimedEvent,
+    signer: WebhookKeys,
+    now: datetime,
+    position: int,
 ) -> Delivery:
-    if lease.callback.mode is CallbackMode.NOTIFY:
-        message_id = f"{lease.callback.public_id}_{lease.generation}"
-        return Delivery(message_id, body, signer, now, agent, lease.head)
-    event: dict[str, Any] = orjson.loads(body)
+    fields = event.fields
     return Delivery(
-        event["event_id"],
-        body,
+        fields["event_id"],
+        event.body,
         signer,
         now,
         agent,
         lease.head,
-        event_id=decode_id(Prefix.EVENT, event["event_id"]),
-        generation=event["claim_generation"],
-        attempt=event["attempts"],
-        has_ordering_key=event["ordering_key"] is not None,
-        traceparent=read_traceparent(event["traceparent"]),
-        project_id=agent.projects[event["project"]].id,
+        event_id=parse_id(Prefix.EVENT, fields["event_id"]),
+        generation=fields["claim_generation"],
+        attempt=fields["attempts"],
+        has_ordering_key=fields["ordering_key"] is not None,
+        traceparent=read_traceparent(fields["traceparent"]),
+        project_id=agent.projects[fields["project"]].id,
+        position=position,
+        evidence=event.evidence,
     )
 
 

@@ -132,7 +132,7 @@ def retry_now(session: Session, admin: AdminCaller, public_id: str) -> bool:
         return False
     _count_use(session, hook, now)
     if is_waiting:
-        hook.due_at = now
+        hook.due_at = hook.retry_at = now
         session.flush()
     admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
     return True

@@ -31,7 +31,13 @@ from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused, NotFound
 from restante.ids import new_id
 from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
-from restante.models.callbacks import Callback, CallbackAttempt, CallbackMode, CallbackStatus
+from restante.models.callbacks import (
+    Callback,
+    CallbackAttempt,
+    CallbackFailure,
+    CallbackMode,
+    CallbackStatus,
+)
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
@@ -226,7 +232,9 @@ def prune_callbacks(session: Session) -> int:
     ids = select(Callback.callback_id).where(
         Callback.removed_at < cutoff, not_suspended(Callback), ~has_attempts.exists()
     )
-    return prune_by_id(session, ids.order_by(Callback.removed_at).limit(100), Callback)
+    return prune_by_id(
+        session, ids.order_by(Callback.removed_at).limit(100), CallbackFailure, Callback
+    )
 
 
 def _describe_config(config: CallbackConfig) -> str:

@@ -11,7 +11,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -23,6 +23,7 @@ from restante.auth.server_keys import ServerKeys
 from restante.callbacks import scheduler
 from restante.callbacks.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.callbacks.attempts import end_lease, record_attempt, release_unsent
+from restante.callbacks.challenge import ChallengeFailure, new_challenge
 from restante.callbacks.challenger import Challenger
 from restante.callbacks.circuit_breaker import next_concurrency
 from restante.callbacks.delivery import (
@@ -37,7 +38,7 @@ from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.sending import send_signed
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
-from restante.models.callbacks import Callback
+from restante.models.callbacks import Callback, DeliveryOutcome
 from restante.semaphore import FairSemaphore, Owner
 from restante.storage.clock import database_now
 from restante.storage.tenant_status import not_suspended
@@ -81,6 +82,9 @@ DATABASE_RETRY_SECONDS = 15.0
 """How long to retry a busy database before and after a delivery. A lease is four times as long."""
 MAX_TRANSACTIONS = 4
 """The limit on concurrent transactions, which leaves database connections for other work."""
+LIVENESS_CHALLENGES = (2, 3, 4)
+"""Several challenges rule out a flaky route. Their number varies, because a load balancer that takes
+turns could otherwise send every attempt of an event to the same dead backend."""
 T = TypeVar("T")
 
 
@@ -129,7 +133,7 @@ class Relay:
         started, sent, concurrency = self.clock(), 0, lease.concurrency
         while sent < MAX_DELIVERIES_PER_LEASE and self.clock() - started < MAX_CLAIMING_SECONDS:
             try:
-                batch = self._prepare(lease, concurrency)
+                batch = self._prepare(lease, concurrency, sent)
             except LeaseEnded:
                 log.info(
                     "The relay stopped delivering because it no longer holds the callback's lease.",
@@ -210,9 +214,10 @@ class Relay:
             )
         return True
 
-    def _prepare(self, lease: scheduler.CallbackLease, limit: int) -> DeliveryBatch:
+    def _prepare(self, lease: scheduler.CallbackLease, limit: int, sent: int) -> DeliveryBatch:
         return self._run_with_retry(
-            lease, lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit)
+            lease,
+            lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit, sent=sent),
         )
 
     def _check_lease(self, lease: scheduler.CallbackLease) -> None:
@@ -224,7 +229,7 @@ class Relay:
         self, lease: scheduler.CallbackLease, delivery: Delivery, *, final_concurrency: int | None
     ) -> LeaseProgress:
         try:
-            result = self.post(lease, delivery)
+            result = self._post_and_classify(lease, delivery)
         except Exception as error:
             self._run_with_retry(lease, lambda s: release_unsent(s, delivery))
             if not isinstance(error, LeaseEnded):
@@ -233,6 +238,39 @@ class Relay:
         record = partial(record_attempt, final_concurrency=final_concurrency)
         continues = self._run_with_retry(lease, lambda s: record(s, lease, delivery, result))
         return LeaseProgress(continues=continues, seconds=result.seconds)
+
+    def _post_and_classify(
+        self, lease: scheduler.CallbackLease, delivery: Delivery
+    ) -> DeliveryResult:
+        """Send a delivery. The outcome is `REFUSED` if a failure is shown to be the event's own.
+
+        The endpoint is challenged after the failure, because a challenge before the request could
+        use up a rate limit. That cannot work for an event that crashes or blocks the endpoint.
+        """
+        evidence = delivery.evidence
+        can_use_attempt = evidence.is_suspect or evidence.is_only_event
+        was_up = can_use_attempt and evidence.stops_endpoint and self._is_up(lease, delivery)
+        result = self.post(lease, delivery)
+        is_lone_timeout = evidence.is_only_event and result.is_timeout
+        if not (result.is_ambiguous and (evidence.is_suspect or is_lone_timeout)):
+            return result
+        has_stopped_again = evidence.stops_endpoint and result.is_unanswered
+        is_up = was_up if has_stopped_again else self._is_up(lease, delivery)
+        if is_up:
+            return replace(result, outcome=DeliveryOutcome.REFUSED)
+        return replace(result, stopped_endpoint=result.is_unanswered)
+
+    def _is_up(self, lease: scheduler.CallbackLease, delivery: Delivery) -> bool:
+        """Return whether the endpoint answers several challenges in a row. Nothing is recorded."""
+        hook, secret = lease.callback, delivery.signer.secrets[0]
+        for _ in range(random.choice(LIVENESS_CHALLENGES)):  # noqa: S311 - The number is no secret.
+            if not self._run_with_retry(lease, lambda s: scheduler.is_current(s, lease)):
+                return False
+            challenge = new_challenge(hook.id, url=hook.url, secret=secret, now=delivery.now)
+            result = self._challenger.post(hook.tenant_id, challenge)
+            if result.reason is ChallengeFailure.UNREACHABLE or result.is_down:
+                return False
+        return True
 
     def _end_lease(self, lease: scheduler.CallbackLease, concurrency: int, *, idle: bool) -> None:
         self._run_with_retry(

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
-from sqlalchemy import bindparam, select, update
+from sqlalchemy import Select, bindparam, select, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
@@ -229,13 +229,22 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:
     """Return whether the callback is still active and the lease is still its latest."""
-    query = select(Callback.lease_generation).where(
+    query = _select_leased(lease).with_only_columns(Callback.callback_id)
+    return session.scalar(query.with_for_update() if locked else query) is not None
+
+
+def find_leased_callback(session: Session, lease: CallbackLease) -> Callback | None:
+    """Reload a lease's callback, or return None if the lease is no longer current."""
+    return session.scalar(_select_leased(lease))
+
+
+def _select_leased(lease: CallbackLease) -> Select[Callback]:
+    return select(Callback).where(
         Callback.callback_id == lease.callback.id,
+        Callback.lease_generation == lease.generation,
         Callback.status == CallbackStatus.ACTIVE,
         not_suspended(Callback),
     )
-    generation = session.scalar(query.with_for_update() if locked else query)
-    return generation == lease.generation
 
 
 def _build_lease(hook: Callback, head: int) -> CallbackLease:

@@ -77,4 +77,5 @@ def send_signed(
         delivery.parse_retry_after(response, message.now),
         request_headers=headers,
         response_body=response.body,
+        reports_outage=response.headers.get("restante-outcome") == "outage",
     )

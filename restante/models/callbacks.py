@@ -72,7 +72,7 @@ class DeliveryOutcome(StrEnum):
     DELIVERED = "delivered"  # 2xx
     ACCEPTED = "accepted"  # 202: the receiver settles the event later
     GONE = "gone"  # 410: the callback is suspended
-    REFUSED = "refused"  # 400, 409, 413, 422: counts as a failed attempt of the event
+    REFUSED = "refused"  # 400, 409, 413, 422, or a bad event's failure: uses an attempt
     FAILED = "failed"  # any other status, or no response: counts against the callback alone
     BLOCKED = "blocked"  # the URL is not allowed any more
 
@@ -146,6 +146,12 @@ class Callback(Resource):
     failures: Mapped[int] = mapped_column(default=0, server_default="0")
     """The number of consecutive failed deliveries."""
     failing_since: Mapped[datetime | None]
+    retry_at: Mapped[datetime | None]
+    """The latest time of the next probe, or NULL if events are sent in their usual order."""
+    accepted_position: Mapped[int] = mapped_column(Number, default=0, server_default="0")
+    """The position of the last accepted delivery, in the order in which requests were sent."""
+    failed_position: Mapped[int] = mapped_column(Number, default=0, server_default="0")
+    """The position of the last delivery that was an event's first failure."""
     rejections: Mapped[int] = mapped_column(default=0, server_default="0")
     """The number of consecutive events that the receiver rejected. They do not open the circuit."""
     manual_limit_resets_at: Mapped[datetime | None]
@@ -200,8 +206,10 @@ class Callback(Resource):
 
     @property
     def next_try_at(self) -> datetime | None:
-        """Return when the backoff ends, if the callback is active and its circuit is open."""
-        return self.due_at if self.circuit is Circuit.OPEN else None
+        """Return the latest time of the next try, if the callback is active and its circuit is open."""
+        if self.due_at is None or self.circuit is not Circuit.OPEN:
+            return None
+        return self.retry_at or self.due_at
 
     @property
     def endpoint(self) -> VerifiedEndpoint | None:
@@ -217,8 +225,8 @@ class Callback(Resource):
 
     def reset_health(self) -> None:
         """Clear the failures, and restart at one delivery at a time."""
-        self.failures = self.rejections = 0
-        self.failing_since = self.last_duration_ms = self.suspended_at = None
+        self.failures = self.rejections = self.accepted_position = 0
+        self.failing_since = self.retry_at = self.last_duration_ms = self.suspended_at = None
         self.circuit, self.concurrency = Circuit.CLOSED, 1
 
 
@@ -308,6 +316,27 @@ class CallbackAttempt(Resource):
         Index(None, "callback_id", "attempt_id"),
         # Finds rows to prune.
         Index(None, "at"),
+    )
+
+
+class CallbackFailure(Model):
+    """One event that a callback has failed to deliver. See `restante.callbacks.bad_events`."""
+
+    __tablename__ = "restante_callback_failure"
+
+    callback_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    event_id: Mapped[bytes] = mapped_column(Id, primary_key=True)
+    first_position: Mapped[int] = mapped_column(Number)
+    """The position of the first failure, to compare with `Callback.accepted_position`."""
+    failures: Mapped[int]
+    retry_at: Mapped[datetime]
+    """When the event may probe the endpoint again. Workers can claim it in the meantime."""
+    stops_endpoint: Mapped[bool]
+    """Whether the endpoint was unresponsive right after one of the failures."""
+
+    __table_args__ = (
+        # Finds rows to prune.
+        Index(None, "retry_at"),
     )
 
 

@@ -19,7 +19,7 @@ from restante.member_notifications.notifier import MAX_BACKOFF
 from restante.models.accounts import HOUR, Client
 from restante.models.auth import DeviceAuthorization, FailedAttempt
 from restante.models.bulk import BulkJob
-from restante.models.callbacks import Callback, CallbackChallenge
+from restante.models.callbacks import Callback, CallbackChallenge, CallbackFailure
 from restante.models.coordination import Assignment
 from restante.models.database import CommitMark
 from restante.models.inbox import (
@@ -43,7 +43,9 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Callback.challenge_due_at: RECHALLENGE_INTERVAL.total_seconds(),
     Callback.due_at: case((Callback.failures > 0, delivery.MAX_BACKOFF.total_seconds()), else_=0),
     Callback.manual_limit_resets_at: HOUR.total_seconds(),
+    Callback.retry_at: delivery.MAX_BACKOFF.total_seconds(),
     CallbackChallenge.sent_at: 0,
+    CallbackFailure.retry_at: delivery.MAX_BACKOFF.total_seconds(),
     CommitMark.marked_at: 0,
     DeviceAuthorization.polled_at: 0,
     FailedAttempt.window_started_at: 0,
@@ -81,7 +83,7 @@ def reset_column(session: Session, column: QueryableAttribute[Any]) -> int:
     is_ahead &= column > database_now(session)  # This comparison can use an index.
     if column.table is BulkJob.__table__:
         is_ahead &= BulkJob.due_at.is_not(None)  # Do not scan the finished jobs.
-    (key,) = column.table.primary_key
+    key, *_ = column.table.primary_key
     # Read first, so that a correct table is never locked.
     if ids := session.scalars(select(key).where(is_ahead).limit(BATCH_SIZE)).all():
         statement = update(column.table).where(key.in_(ids), is_ahead)

@@ -70,7 +70,11 @@ EXPIRY_COLUMNS = (
 )
 """Timestamp columns, each with how long after that time its row is deleted."""
 
-EVENT_RETENTION_COLUMNS = (callbacks.CallbackAttempt.at, RoomPost.created_at)
+EVENT_RETENTION_COLUMNS = (
+    callbacks.CallbackAttempt.at,
+    callbacks.CallbackFailure.retry_at,
+    RoomPost.created_at,
+)
 """Timestamp columns whose rows are kept for as long as events are."""
 
 _WITH_DEPENDENT_ROWS = {

@@ -33,6 +33,7 @@ CHECKSUMS = {
     "0014": {"sqlite": "96665433828bbf5d", "mysql": "00fd001b6ff9163d"},
     "0015": {"sqlite": "e735c795b5d182dd", "mysql": "b892aee4a6151eec"},
     "0016": {"sqlite": "647a436b92da8a2d", "mysql": "535d4a9c08f3398e"},
+    "0017": {"sqlite": "492bc5895e7aa3ff", "mysql": "b5d7263326bd3e87"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -120,7 +120,7 @@ def test_both_adapters_respond_to_an_outage_with_503() -> None:
         headers=fields(URL),
     ):
         response = handle_flask_request(receiver(), request, handle)
-    assert response == (b"", 503, {"Retry-After": "90"})
+    assert response == (b"", 503, {"Restante-Outcome": "outage", "Retry-After": "90"})
 
 
 def test_handlers_of_both_adapters_run_with_the_event_as_the_cause() -> None:

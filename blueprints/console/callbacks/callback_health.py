@@ -121,9 +121,7 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
         case Condition.FAILING:
             text = _describe_failures(health)
             if health.next_retry_at is not None:
-                text += (
-                    f" Next retry in {age(max(health.next_retry_at - now, timedelta(seconds=1)))}."
-                )
+                text += f" Next retry within {age(max(health.next_retry_at - now, timedelta(seconds=1)))}."
         case Condition.CHALLENGE_FAILED:
             unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
             text = f"{_CHALLENGE_SUMMARIES.get(callback.challenge_reason or '', unreachable)}."
@@ -199,7 +197,7 @@ _EXPLANATIONS = {
     DeliveryOutcome.DELIVERED: "The endpoint accepted the event, which completed it.",
     DeliveryOutcome.ACCEPTED: "The endpoint accepted the event, and must acknowledge it through the API.",
     DeliveryOutcome.GONE: "This status tells Restante to suspend the callback.",
-    DeliveryOutcome.REFUSED: "The endpoint rejected this event, which used one of its attempts. "
+    DeliveryOutcome.REFUSED: "The endpoint is up but failed for this event, which used one of its attempts. "
     "After the last attempt, the event is quarantined.",
     DeliveryOutcome.FAILED: "The request reached the endpoint or a proxy in front of it, which "
     "returned an error. Check their logs.",

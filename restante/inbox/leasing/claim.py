@@ -6,7 +6,7 @@ of claims is served with one set of statements.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -18,7 +18,7 @@ from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.errors import CursorGone
 from restante.inbox import timeline
 from restante.inbox.leasing import claim_id as claim_ids
-from restante.inbox.leasing.claim_order import ClaimQuery, lock_next
+from restante.inbox.leasing.claim_order import ClaimQuery, lock_last, lock_next
 from restante.inbox.leasing.in_flight import summarize_for_claims
 from restante.inbox.leasing.prefetch import trim_prefetched
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES, fit_page, stored_size
@@ -48,7 +48,9 @@ class ClaimOptions:
         projects: The requested projects, already checked against the agent's scopes.
         limit: The number of events that the worker starts at once.
         prefetch: How many more events may be added, to wait in the worker behind those.
-        probe: Take the least recently claimed of the next `PROBE_CANDIDATES` events first.
+        probe: Take the least recently claimed event first. The candidates are the first and the
+            last `PROBE_CANDIDATES` events, so that no run of bad events can hide all others.
+        choose: A function that picks the events to take from the locked candidates.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
         resumable: The worker resumes its leases if they lapse (see `inbox.lapses`).
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
@@ -60,6 +62,7 @@ class ClaimOptions:
     limit: int = 10
     prefetch: int = 0
     probe: bool = False
+    choose: Callable[[Sequence[LockedEvent]], Sequence[LockedEvent]] | None = None
     lease_seconds: int = 60
     consumer: str | None = None
     claim_id: str | None = None
@@ -134,6 +137,10 @@ class _Inbox:
     @property
     def has_events_to_take(self) -> bool:
         return bool(self.summary.claimable_projects) and self.allowance > 0
+
+    @property
+    def is_probed(self) -> bool:
+        return any(item.request.probe for item in self.admitted)
 
     def count_wanted(self, request: ClaimOptions) -> int:
         """Return the most events that a claim takes. Prefetching would waste an hourly limit."""
@@ -268,14 +275,17 @@ def _lock_events(session: Session, inboxes: Sequence[_Inbox]) -> datetime:
     for inbox in active:
         wanted = sum([inbox.count_wanted(item.request) for item in inbox.admitted])
         count = min(wanted, inbox.allowance)
-        if any(item.request.probe for item in inbox.admitted):
+        if inbox.is_probed:
             count = max(count, PROBE_CANDIDATES)
         queries.append(ClaimQuery(inbox.agent_id, inbox.summary.claimable_projects, count))
     with retry_on_duplicate():  # Record the ids first, so that a concurrent repeat waits here.
         claim_ids.record_claim_ids(session, keys, inboxes[0].summary.now)
         locked = lock_next(session, queries)
-    for inbox in active:
-        inbox.locked = locked[inbox.agent_id]
+    for inbox, query in zip(active, queries, strict=True):
+        inbox.locked = first = locked[inbox.agent_id]
+        if inbox.is_probed and len(first) == query.limit:
+            last = lock_last(session, query._replace(limit=PROBE_CANDIDATES), excluding=first)
+            inbox.locked = [*first, *last]
     times = [row.read_at for rows in locked.values() for row in rows]
     return max(times) + clock_offset(session) if times else inboxes[0].summary.now
 
@@ -290,6 +300,8 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
         queue = remaining
         if item.request.probe:
             queue = sorted(remaining, key=lambda row: (bool(row.claimed_at), row.claimed_at))
+        if item.request.choose is not None:
+            queue = list(item.request.choose(queue))
         wanted = queue[: min(inbox.count_wanted(item.request), inbox.allowance)]
         item.events = _fit_page(
             session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)

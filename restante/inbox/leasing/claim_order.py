@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, select
@@ -71,6 +71,22 @@ def lock_next(
         if len(query.projects) > 1:
             locked[query.recipient_id] = _lock_across_projects(session, *query)
     return locked
+
+
+def lock_last(
+    session: Session, query: ClaimQuery, *, excluding: Sequence[LockedEvent]
+) -> Sequence[LockedEvent]:
+    """Lock the last claimable events without waiting, and return them in sequence order."""
+    inbox = {"recipient": query.recipient_id}
+    pages = _PEEK_LAST.rows_for_each(
+        session,
+        [inbox | {"project": project.id, "size": query.limit} for project in query.projects],
+    )
+    last = heapq.nlargest(query.limit, chain.from_iterable(pages))
+    numbers = {row.sequence_number for row in last} - {row.sequence_number for row in excluding}
+    if not numbers:
+        return []
+    return _LOCK_LISTED.rows(session, inbox | {"numbers": sorted(numbers), "max_rows": query.limit})
 
 
 def _lock_across_projects(
@@ -159,6 +175,13 @@ _PEEK = CompiledStatement(
         (bindparam("after_rank") < _RANK)
         | ((bindparam("after_rank") == _RANK) & (bindparam("after_number") < _NUMBER))
     )
+    .limit(bindparam("size")),
+    ClaimCandidateRow,
+)
+_PEEK_LAST = CompiledStatement(
+    _in_claim_order(select(_RANK, _NUMBER))
+    .order_by(None)
+    .order_by(_RANK.desc(), _NUMBER.desc())
     .limit(bindparam("size")),
     ClaimCandidateRow,
 )

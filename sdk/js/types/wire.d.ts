@@ -171,11 +171,11 @@ export interface Callback {
   /** When the current series of failures began. */
   failing_since: string | null;
   /**
-   * The state of the circuit breaker. `closed`: deliveries are sent normally. `open`: deliveries are paused until
-   * `next_try_at`. `half_open`: the server sends one trial delivery.
+   * The state of the circuit breaker. `closed`: deliveries are sent normally. `open`: deliveries are paused after
+   * a failure. `half_open`: the server sends one trial delivery.
    */
   circuit: "closed" | "open" | "half_open";
-  /** When the server will retry after a failure. */
+  /** The latest time at which the server will try again after a failure. */
   next_try_at: string | null;
   suspended_at: string | null;
   /** When the last successful delivery was made. */
@@ -205,9 +205,9 @@ export interface ClaimRequest extends SettleRequest {
    */
   prefetch?: number;
   /**
-   * Of the next 100 claimable events, return those first that were never claimed, and then those that were claimed
-   * longest ago. Use it with a `limit` of 1 during an outage, to try a different event each time. Defaults to
-   * `false`.
+   * Of the first and the last 100 claimable events, return those first that were never claimed, and then those
+   * that were claimed longest ago. Use it with a `limit` of 1 during an outage, to try a different event each
+   * time. Defaults to `false`.
    */
   probe?: boolean;
   /** The length of the lease, in seconds. The default is 60, unless the server is configured otherwise. */

@@ -63,9 +63,9 @@ def handle_flask_request(
             Status 202 means that the application settles the event later. Any other value is a
             result, or an outcome such as `Release`: `client` sends it and the response is 202.
             A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
-            result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
-            If the loop limit has stopped its `ask`, `client` rejects the event instead.
-            For an `Outage`, the response is 503, which pauses the callback and uses no attempt.
+            result from 200 to 599. If `handle` raises, the exception is logged and the attempt
+            fails: `client` reports the exception, or else the response is 422.
+            For an `Outage`, the response is 503, which slows the callback and uses no attempt.
         origin: The public scheme and host of the callback URL, if a proxy changes them.
         client: The client that settles events when `handle` returns a result.
 
@@ -170,16 +170,35 @@ async def _call_handler(
             raise returned
     except Exception as error:
         if outage := actions.find_outage(error):
-            log.warning("The webhook handler reported an outage: %s", outage.reason)
-            seconds = outage.seconds
-            return b"", 503, {"Retry-After": str(math.ceil(seconds))} if seconds else {}
-        can_settle = client is not None and received.body.get("claim_generation") is not None
-        failure = actions.reject_for_loop(error) or (isinstance(error, AttemptFailed) and error)
-        if not (returned := actions.find_raised_outcome(error) or (can_settle and failure)):
-            raise
+            return _respond_to_outage(outage)
+        if not (returned := actions.find_raised_outcome(error)):
+            if isinstance(error, ConfigurationError) or "claim_generation" not in received.body:
+                raise
+            return await _fail_attempt(client, received, error)
     if returned is None or (isinstance(returned, int) and 200 <= returned <= 599):
         return b"", returned or 204, {}
     return b"", await _settle(client, received, returned), {}
+
+
+def _respond_to_outage(outage: Outage) -> _Response:
+    log.warning("The webhook handler reported an outage: %s", outage.reason)
+    headers = {"Restante-Outcome": "outage"}
+    if outage.seconds:
+        headers["Retry-After"] = str(math.ceil(outage.seconds))
+    return b"", 503, headers
+
+
+async def _fail_attempt(
+    client: AsyncApi | None, delivery: Delivery, error: BaseException
+) -> _Response:
+    """Use one of the event's attempts. A 500 would look like an outage to the server."""
+    log.error("The webhook handler failed event_id=%s", delivery.id, exc_info=error)
+    if client is None:
+        return b"", 422, {}
+    claimed = WorkerDelivery(decode(ClaimedEvent, delivery.body))
+    if (action := actions.action_for_error(claimed, error)) is not None:
+        await actions.settle_once(client, claimed, action)
+    return b"", 202, {}
 
 
 def _combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:

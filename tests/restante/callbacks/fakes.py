@@ -114,7 +114,8 @@ class Hooks:
         """End the callback's backoff."""
         statement = update(Callback).where(Callback.callback_id == one.id)
         row = self.row(one)
-        self.database.run(lambda s: s.execute(statement.values(due_at=row.created_at)))
+        times = {"due_at": row.created_at, "retry_at": row.retry_at and row.created_at}
+        self.database.run(lambda s: s.execute(statement.values(times)))
 
     def pass_once(self, relay: Relay | None = None) -> int:
         """Run one relay pass and return the number of deliveries."""

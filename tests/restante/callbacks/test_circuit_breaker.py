@@ -14,10 +14,10 @@ from restante.callbacks.circuit_breaker import (
 from restante.models.callbacks import Circuit
 
 MATRIX = """
-           turn      answered  failed
-closed     closed    closed    open
-open       half_open -         -
-half_open  half_open closed    open
+           turn      answered  failed  idle
+closed     closed    closed    open    closed
+open       half_open -         -       -
+half_open  half_open closed    open    open
 """
 
 

@@ -123,7 +123,7 @@ def test_eight_concurrent_failures_count_as_one(hooks: Hooks, inbox: AgentInbox)
     assert rounds(hooks) == [8]
     row = hooks.row(callback)
     assert (row.failures, row.circuit, row.concurrency) == (1, "open", 1)
-    assert hooks.now(callback).next_try_at == row.due_at
+    assert hooks.now(callback).next_try_at == row.retry_at
     assert hooks.attempts(callback)[-8:] == [("failed", None)] * 8
     pass_time(hooks.database, 5)
     assert rounds(hooks) == [1]  # a single probe is sent
@@ -138,7 +138,8 @@ def test_eight_concurrent_failures_count_as_one(hooks: Hooks, inbox: AgentInbox)
     assert relay.run_lease(turn) == 15
     row = hooks.row(callback)
     assert (row.failures, row.circuit, row.failing_since) == (0, "closed", None)
-    assert numbers(hooks) == list(range(1, 31))
+    # The probe carried the first event that had not failed.
+    assert numbers(hooks) == [*range(1, 16), 25, *range(16, 25), *range(26, 31)]
 
 
 def test_callbacks_without_free_slots_move_to_the_back(

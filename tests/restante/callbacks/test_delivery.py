@@ -173,7 +173,9 @@ def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
     answers(hooks, 200)
     hooks.pass_once(relay)
     if mode is CallbackMode.DELIVER:
-        assert [body["sequence_number"] for body in hooks.receiver.bodies] == [1, 2, 3, 4]
+        probe, *others = [body["sequence_number"] for body in hooks.receiver.bodies]
+        assert probe != 4  # It waits for its ordering key.
+        assert others == sorted({1, 2, 3, 4} - {probe})
         assert states(inbox) == [("completed", 1)] * 4
     else:
         assert [body["cursor_hint"] for body in hooks.receiver.bodies] == [4]

@@ -47,7 +47,7 @@ def test_health_follows_approval_failure_and_recovery(setup: CallbackSetup) -> N
     for seconds in (0, 151):
         setup.world.pass_time(seconds)
         assert run_relay_once(setup.outside) == 1
-    failure = "last 2 deliveries returned HTTP 502. Next retry in 2 min."
+    failure = "last 2 deliveries returned HTTP 502. Next retry within 2 min."
     assert read_health_line(setup, callback_id) == f"Failing: {failure}"
     assert f"is failing hooks.example.com/restante: {failure}" in read_alerts(setup)
     setup.admin.get("/callbacks?state=failing")

@@ -123,7 +123,7 @@ def test_retry_now_ends_the_backoff_of_the_callback_and_the_event(
     setup.respond_with(status)
     assert run_relay_once(setup.outside) == 1
     setup.world.pass_time(2)
-    assert f"Failing: last delivery returned HTTP {status}. Next retry in" in setup.page(
+    assert f"Failing: last delivery returned HTTP {status}. Next retry within" in setup.page(
         callback_id
     )
     assert "Retry now" in setup.admin.page.buttons()

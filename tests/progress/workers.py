@@ -1,0 +1,132 @@
+"""Run a scenario on each kind of worker, against a real server. Handlers call the service over HTTP."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+from restante_agent import Publication
+from testkit.processes import Process
+from testkit.unavailable import skip_if_unavailable
+from testkit.waiting import wait_until
+from tests.progress.scenarios import Ending, Response, Service
+from tests.sdk.real_server import PROJECT, Server
+from tests.sdk_js.node_tests import with_package
+from tests.support.npm import node
+
+PATIENCE_SECONDS = 120
+
+_SHORT_WAITS = """
+from restante_agent.worker import outage
+outage.FIRST_WAIT_SECONDS = 0.05
+"""
+_PYTHON_HANDLER = """
+import asyncio, os, urllib.request
+from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Outage
+
+def handle(delivery):
+    url = f"{os.environ['SERVICE_URL']}/{delivery.event.sequence_number}"
+    response = urllib.request.urlopen(url).read().decode()
+    if response in ("down", "limited"):
+        raise Outage(response)
+    if response != "ok":
+        raise KeyError(response)
+"""
+_THREADS = """
+Agent(Client(), handle, concurrency=2).run()
+"""
+_ASYNCIO = """
+async def handle_async(delivery):
+    await asyncio.to_thread(handle, delivery)
+
+asyncio.run(AsyncAgent(AsyncClient(), handle_async, concurrency=2).run())
+"""
+_LISTENER = """
+from restante_agent.cli.main import main
+main(["listen", "--concurrency", "2", "--exec", "sh handle.sh"])
+"""
+_SHELL_HANDLER = """
+case $(curl -sS "$SERVICE_URL/$RESTANTE_SEQUENCE_NUMBER") in
+  ok) exit 0 ;;
+  down | limited) exit 69 ;;
+  *) exit 1 ;;
+esac
+"""
+_JAVASCRIPT = """
+import { Agent, Client, Outage } from "restante-agent";
+
+async function handle({ event }) {
+  const response = await (await fetch(`${process.env.SERVICE_URL}/${event.sequence_number}`)).text();
+  if (["down", "limited"].includes(response)) throw new Outage(response, 1);
+  if (response !== "ok") throw new Error(response);
+}
+
+await new Agent(new Client(), handle, { concurrency: 2 }).run();
+"""
+PROGRAMS = {
+    "thread_worker.py": _SHORT_WAITS + _PYTHON_HANDLER + _THREADS,
+    "asyncio_worker.py": _SHORT_WAITS + _PYTHON_HANDLER + _ASYNCIO,
+    "listen_exec.py": _SHORT_WAITS + _LISTENER,
+    "worker.mjs": _JAVASCRIPT,
+}
+
+
+def run_worker(program: str, service: Service, server: Server, folder: Path) -> list[Ending]:
+    """Publish the scenario's events, and run one of `PROGRAMS` until all of them have ended."""
+    scenario, account = service.scenario, server.agent()
+    (with_package(folder) / program).write_text(PROGRAMS[program])
+    (folder / "handle.sh").write_text(_SHELL_HANDLER)
+    interpreter = sys.executable if program.endswith(".py") else skip_if_unavailable(node)
+    with account.client() as client, _serve(service) as url:
+        for number in range(len(scenario.events)):
+            event = Publication(
+                recipients=account.client_id,
+                project=PROJECT,
+                type="task",
+                payload={},
+                ordering_key=scenario.get_ordering_key(number),
+                max_attempts=scenario.max_attempts,
+                backoff_base_seconds=0.1,
+                backoff_max_seconds=0.1,
+            )
+            client.publish(event)
+
+        def have_ended() -> bool:
+            assert worker.is_running(), worker.tail()
+            statuses = {event.status for event in client.events.list(0, limit=100).events}
+            return statuses <= {"completed", "quarantined"}
+
+        variables = account.environment(folder / "state") | {"SERVICE_URL": url}
+        worker = Process([interpreter, program], log=folder / "log", env=variables, cwd=folder)
+        try:
+            wait_until(have_ended, "every event to end", timeout_seconds=PATIENCE_SECONDS)
+        finally:
+            worker.kill_group()
+        events = client.events.list(0, limit=100).events
+        receipts = [client.receipts.get(event.event_id) for event in events]
+        return [Ending(r.status, r.attempts, r.last_error) for r in receipts]
+
+
+@contextmanager
+def _serve(service: Service) -> Iterator[str]:
+    """Serve `GET /SEQUENCE_NUMBER`, and yield the base URL."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            response = service.call(int(self.path.removeprefix("/")) - 1)
+            if response is Response.SLOW:
+                service.has_finished.wait(2 * PATIENCE_SECONDS)
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(response.encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, args=(0.05,)).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
