@@ -523,7 +523,7 @@ def failed_runs_counted(run: Run) -> Iterator[str]:
 
 
 def webhooks_delivered(run: Run) -> Iterator[str]:
-    """A claim is delivered once, with its event's ID as `webhook-id`. No outage quarantines it."""
+    """A claim is delivered once, with its event's ID as `webhook-id`. Only bad events are quarantined."""
     seen = set()
     for call in run.of("delivery"):
         event, generation = claim = call.asked["event_id"], call.asked["generation"]
@@ -533,7 +533,8 @@ def webhooks_delivered(run: Run) -> Iterator[str]:
         if call.asked["webhook_id"] != event:
             yield f"{event} was delivered with the webhook-id {call.asked['webhook_id']}."
         row = run.rows.get(event)
-        if row is None or row.status == "quarantined" or row.redriven:
+        was_quarantined = row and (row.status == "quarantined" or row.redriven)
+        if row is None or (was_quarantined and not call.asked.get("is_bad")):
             yield f"{event} was sent to a webhook, and then lost or quarantined."
 
 
@@ -551,7 +552,7 @@ def ended_webhooks_silent(run: Run) -> Iterator[str]:
 def no_server_errors(run: Run) -> Iterator[str]:
     """The server never returns 500."""
     for call in run.calls:
-        if call.status == 500:
+        if call.status == 500 and call.verb != "delivery":
             yield (
                 f"{call.client} got status 500 for its {call.verb} request (request ID "
                 f"{call.told.get('request_id')})."

@@ -25,6 +25,10 @@ SUPERSEDE_KEYS = 2
 REMEMBERED_REQUESTS = 20
 BACKLOG = 150
 """A producer pauses while an inbox has more pending events than this."""
+BAD_WEBHOOK_TYPE = "chaos.bad_webhook"
+BAD_WEBHOOK_ATTEMPTS = 3
+"""No other event has this `max_attempts`."""
+BAD_WEBHOOK_INTERVAL = 15
 
 Publication = dict[str, Any]
 
@@ -96,15 +100,16 @@ def draw_request(seed: int, sender: str, number: int, agents: list[str]) -> Requ
 
 
 def draw_webhook_request(seed: int, sender: str, number: int, agents: list[str]) -> Request:
-    """Return a request with one event that can only be completed or cancelled."""
+    """Return a request with one event for a callback. A few of these events always get 500."""
     name = f"{sender}-{number}"
+    is_bad = number % BAD_WEBHOOK_INTERVAL == 1
     publication = {
         "recipients": [random.Random(f"{seed} {name}").choice(agents)],
         "project": PROJECT,
-        "type": "chaos.webhook",
+        "type": BAD_WEBHOOK_TYPE if is_bad else "chaos.webhook",
         "payload": {},
         "correlation_id": name,
-        "max_attempts": 100,
+        "max_attempts": BAD_WEBHOOK_ATTEMPTS if is_bad else 100,
         "backoff": {"base_seconds": 0, "max_seconds": 0},
     }
     return Request(name, [publication], has_header=True)

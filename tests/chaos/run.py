@@ -32,6 +32,7 @@ from tests.chaos.downtime import format_downtime, seconds_without, served_at
 from tests.chaos.failover import run_failovers
 from tests.chaos.faults import CRASHES, FAULTS_BY_BACKEND, ON_SMALL_DISKS, inject, repair
 from tests.chaos.history import Call
+from tests.chaos.producer import BAD_WEBHOOK_ATTEMPTS
 from tests.chaos.system import SystemUnderTest, Workload, system
 
 QUIET_SECONDS = 40.0
@@ -50,8 +51,10 @@ COMPLETED = "SELECT " + " + ".join(
     f"(SELECT COUNT(*) FROM {table} WHERE state = 6 AND attempts > 0 AND max_attempts < 100)"
     for table in ("restante_agent_inbox", "restante_archived_event")
 )
+# A callback's bad event looks like an outage if no healthy one follows it, so it may stay pending.
 UNSETTLED = (
-    "SELECT (SELECT COUNT(*) FROM restante_agent_inbox WHERE state < 5)"
+    "SELECT (SELECT COUNT(*) FROM restante_agent_inbox"
+    f" WHERE state < 5 AND max_attempts <> {BAD_WEBHOOK_ATTEMPTS})"
     " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
 )
 
@@ -84,6 +87,12 @@ class Report:
         claimed = (e for c in self.calls if c.verb == "claim" for e in c.told.get("events", ()))
         return Counter(event["answer"]["status"] for event in claimed if event.get("answer"))
 
+    @property
+    def exhausted_bad_events(self) -> set[str]:
+        """The IDs of the bad events that a callback sent on their last attempt."""
+        bad = (call.asked for call in self.calls if call.asked.get("is_bad"))
+        return {sent["event_id"] for sent in bad if sent["attempts"] == BAD_WEBHOOK_ATTEMPTS}
+
     def lines(self) -> list[str]:
         """Return the report as lines of text."""
         outcomes = Counter(call.outcome.value for call in self.calls)
@@ -99,6 +108,7 @@ class Report:
             *(f"Unfinished fault: {fault}" for fault in self.unfinished),
             f"Lapsed leases: {_format_counts(count_resumptions(self.calls))}",
             f"Claims with an answer: {_format_counts(self.answers)}",
+            f"Bad callback events that used their attempts: {len(self.exhausted_bad_events)}",
             f"Events: {self.events}",
             f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
             *(f"  {v.rule}: {v.detail}" for v in self.found[:SHOWN]),
@@ -358,6 +368,8 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
         )
     if not report.answers:
         report.found.append(Violation("enough_work", "No event got the answer to a question."))
+    if not report.exhausted_bad_events:
+        report.found.append(Violation("enough_work", "No bad callback event used its attempts."))
     for line in report.lines():
         say(line)
     return report

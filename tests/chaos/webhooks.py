@@ -29,7 +29,9 @@ from restante.models.inbox import InboxEvent
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from testkit.ports import free_port
+from tests.blueprints.support.callbacks import right
 from tests.chaos.history import Journal
+from tests.chaos.producer import BAD_WEBHOOK_TYPE
 from tests.chaos.storage import Storage
 from tests.restante.callbacks.fakes import Hooks
 from tests.restante.egress.servers import read_request
@@ -39,7 +41,7 @@ REFUSED_SHARE = 0.03
 
 
 class Receiver:
-    """Accepts most deliveries, and refuses the others with 429.
+    """Accepts most deliveries, and refuses some with 429. Bad events always get 500.
 
     Attributes:
         intercept: Called with the sender's port. If it returns true, the delivery gets no response.
@@ -92,17 +94,24 @@ class Receiver:
         ):
             head, _, body = read_request(connection).partition(b"\r\n\r\n")
             event = json.loads(body)
+            if event["type"] == "callback_challenge":
+                connection.sendall(right()(event))
+                return
+            is_bad = event["type"] == BAD_WEBHOOK_TYPE
             request_line, *lines = head.decode().split("\r\n")
             call = self.record(
                 "delivery",
                 event_id=event["event_id"],
                 generation=event["claim_generation"],
+                is_bad=is_bad,
+                attempts=event["attempts"],
                 webhook_id=dict(line.lower().split(": ", 1) for line in lines).get("webhook-id"),
                 url=f"https://{HOST}:{self.port}{request_line.split()[1]}",
             )
             if self.intercept(sender[1]) or self._listener.fileno() < 0:
                 return
             status = 429 if self._draw.random() < REFUSED_SHARE else 200
+            status = 500 if is_bad else status
             self._journal.write(call=call, status=status, told={})
             connection.sendall(b"HTTP/1.1 %d -\r\nContent-Length: 0\r\n\r\n" % status)
 

@@ -27,6 +27,12 @@ def no_fence(lifecycle: Any) -> None:
     lifecycle.check_fence = lambda row, *args: None if row.state == claimed else real(row, *args)
 
 
+def probe_with_same_event(bad_events: Any) -> None:
+    """After a callback's failure, always send the first event of the inbox again."""
+    bad_events.EventChooser.is_probing = False
+    bad_events.EventChooser.choose = lambda _self, candidates: candidates
+
+
 def commit_before_event(requests: Any) -> None:
     """Commit the idempotency key first and the events in a later transaction."""
     write = requests.write_batches
@@ -146,6 +152,7 @@ BROKEN = {
     "stale_ordering_keys": ("restante.inbox.publishing.publish", stale_ordering_keys),
     "refund_failed_runs": ("restante.inbox.leasing.resume", refund_failed_runs),
     "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),
+    "probe_with_same_event": ("restante.callbacks.bad_events", probe_with_same_event),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
     "expire_without_recheck": ("restante.inbox.timers", expire_without_recheck),
@@ -156,6 +163,7 @@ BROKEN = {
 def shorten_webhook_waits(delivery: Any) -> None:
     """Let another relay take over after five seconds instead of a minute, and retry after one."""
     delivery.EVENT_LEASE_SECONDS = 5
+    delivery.PAUSES_SECONDS = (1.3,)
     delivery.MAX_BACKOFF = timedelta(seconds=1)
     sys.modules["restante.callbacks.scheduler"].LEASE_DURATION = timedelta(seconds=5)
 
