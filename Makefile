@@ -29,13 +29,14 @@ test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon
 	@exec $(BIN)/python -m pytest --tier fast -n2 $(PYTEST_ARGS)
 
 .PHONY: test-integration
-test-integration: test-tools ## Run the main tests with MySQL, MariaDB, a browser, both SDKs and the coding agents
+test-integration: test-tools ## Run the other tests of CI, with MySQL, MariaDB, a browser and both SDKs
 	@exec $(BIN)/python -m pytest --tier integration $(PYTEST_ARGS)
 
 # The tests on older versions of MySQL may take 1,800 seconds each.
 .PHONY: test-all
-test-all: test-tools ## Run all other tests: exhaustive checks, proxies, other clients and faults (options: PYTEST_ARGS=--all-databases)
-	@exec $(BIN)/python -m pytest --tier rest -o faulthandler_timeout=1860 $(PYTEST_ARGS)
+test-all: venv ## Run every test, also those that opt out of CI, and report branch coverage (options: PYTEST_ARGS=--all-databases)
+	@$(BIN)/python -m tests.fetch_tools --all
+	@exec $(BIN)/python -m pytest --cov --cov-report=term --cov-report=html -o faulthandler_timeout=1860 $(PYTEST_ARGS)
 
 .PHONY: test-tools
 test-tools: venv ## Download the programs that the slower tests need; as root, also install MariaDB and Chromium
@@ -100,7 +101,7 @@ dist: venv-runtime ## Build the wheels, source archives and npm package in dist/
 
 .PHONY: dist-test
 dist-test: venv ## Check the packages in dist/, and run each one in a clean environment (options: PYTHON=python3.15)
-	@exec $(BIN)/python -m pytest --full --artifacts=dist --backends sqlite -n0 tests/packaging/test_artifacts.py \
+	@exec $(BIN)/python -m pytest --artifacts=dist --backends sqlite -n0 tests/packaging/test_artifacts.py \
 		tests/packaging/test_wheels.py::test_wheels_work_with_the_newest_allowed_dependencies $(PYTEST_ARGS)
 
 .PHONY: demo
@@ -108,14 +109,13 @@ demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing p
 	@exec $(BIN)/python -m tests.acceptance.full demo $(BACKEND)
 
 .PHONY: acceptance
-acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 45 minutes
+acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL
 	@for backend in mariadb mysql; do \
 		$(BIN)/python -m tests.chaos.run $$backend --seconds 480 --only-crashes && \
 		$(BIN)/python -m tests.acceptance.full demo $$backend || exit 1; done
 	@for backend in postgresql mariadb mysql; do \
 		$(BIN)/python -m tests.acceptance.full outbox $$backend || exit 1; done
-	@$(BIN)/python -m pytest --full -m acceptance
-	@exec $(BIN)/python -m pytest --full -m 'not acceptance' tests/browser
+	@exec $(BIN)/python -m pytest --full tests/browser
 
 .PHONY: chaos
 chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster SECONDS=60 SEED=7 BROKEN=no_fence)
@@ -162,5 +162,5 @@ screenshots: venv ## Save a screenshot of every console page in screenshots/, an
 
 .PHONY: clean
 clean: ## Delete .venv and the caches, but keep the data in instance/
-	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache dist
+	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage dist htmlcov
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

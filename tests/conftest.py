@@ -85,12 +85,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--tier",
         choices=("fast", "integration", "rest", "all"),
         default="all",
-        help="the tests of `make test`, `test-integration` or `test-all` (default: %(default)s)",
+        help="the tests of `make test`, of `make test-integration`, or outside CI (default: %(default)s)",
     )
     parser.addoption(
         "--full",
         action="store_true",
-        help="include the tests marked `acceptance`, and give the browser tests the full data set",
+        help="give the browser tests the full data set",
     )
     parser.addoption(
         "--artifacts",
@@ -171,12 +171,12 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> ByFile:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests of the selected tier, and put the long ones first."""
     tier = config.getoption("--tier")
-    others: set[pytest.Item] = set()
-    if tier != "all":
-        server = tiers.choose_fast_server(wanted_kinds(config))
-        others |= {item for item in items if tiers.choose_tier(item, server) != tier}
-    if not config.getoption("--full"):
-        others |= {item for item in items if item.get_closest_marker("acceptance")}
+    items[:] = filter(tiers.can_run, items)
+    server = tiers.choose_fast_server(wanted_kinds(config))
+    chosen = {item.nodeid: tiers.choose_tier(item, server) for item in items}
+    if tier == "integration" and not tiers.has_selection(config):
+        tiers.check_ci_share(chosen)
+    others = {item for item in items if tier not in ("all", chosen[item.nodeid])}
     config.hook.pytest_deselected(items=list(others))
     items[:] = [item for item in items if item not in others]
     items.sort(
@@ -204,9 +204,7 @@ def pytest_terminal_summary(
     for line in left_out_lines(config):
         terminalreporter.write_line(line, yellow=True)
     if config.getoption("--tier") == "fast":
-        terminalreporter.write_line(tiers.LEFT_OUT)
-    elif not config.getoption("--full"):
-        terminalreporter.write_line("Tests marked `acceptance` need `make acceptance` or --full.")
+        terminalreporter.write_line("Run `make test-integration` for the rest of CI's tests.")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -66,11 +66,23 @@ TOOLS: dict[str, Callable[[], object]] = {
     **{tool: partial(conda.install, tool) for tool in conda.PACKAGES},
 }
 
+OUTSIDE_CI = (
+    "SmolLM2",
+    "llama-server",
+    "mysql-8.0",
+    "mysql-8.4",
+    "mcp-remote",
+    "openapi-python-client",
+    "openapi-typescript",
+)
+"""The tools that only `--all` fetches, because their tests opt out of CI."""
+
 
 def main() -> None:
-    """Fetch every tool and report the ones that are unavailable."""
+    """Fetch the tools and report the ones that are unavailable."""
+    names = [name for name in TOOLS if "--all" in sys.argv or name not in OUTSIDE_CI]
     with ThreadPoolExecutor(PARALLEL_DOWNLOADS) as pool:
-        downloads = {name: pool.submit(fetch) for name, fetch in TOOLS.items()}
+        downloads = {name: pool.submit(TOOLS[name]) for name in names}
     unavailable = []
     for name, download in downloads.items():
         try:

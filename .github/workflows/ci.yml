@@ -21,7 +21,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ inputs.all-tests && 150 || 45 }}
+    timeout-minutes: ${{ inputs.all-tests && 300 || 45 }}
     # The tests download the proxies from the machine's Debian mirror, and install MariaDB,
     # Chromium and jq with apt. That needs Debian and root, which the Ubuntu runner does not provide.
     container:
@@ -55,7 +55,7 @@ jobs:
       - name: Lint and test
         run: make ci
 
-      - name: Run all other tests
+      - name: Run every test with coverage
         if: ${{ inputs.all-tests && !cancelled() }}
         run: make test-all
 

@@ -30,7 +30,7 @@ from tests.blueprints.support.a2a import HEADERS, build_message, build_request, 
 from tests.support.a2a_clients.install import HERE
 from tests.support.pypi import install_environment
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.large_download(reason="installs two agent frameworks")
 
 
 @pytest.fixture

@@ -18,7 +18,10 @@ from testkit.unavailable import skip_if_unavailable
 from tests.support import npm
 from tests.support.generated_clients import install
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats the API's flow for each client generator"),
+    pytest.mark.timeout(600),
+]
 
 
 @pytest.fixture

@@ -127,7 +127,7 @@ def test_private_pull_request_causes_only_wanted_work(tutorial: Tutorial) -> Non
     assert QUESTION not in tutorial.read("/questions")
 
 
-@pytest.mark.acceptance
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_only_the_teams_forks_of_a_public_repository_are_reviewed(
     tutorial: Tutorial, harness: str

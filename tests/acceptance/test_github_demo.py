@@ -12,6 +12,10 @@ from tests.acceptance.github_demo_checks import audit
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
 
+pytestmark = pytest.mark.long_simulation(
+    reason="replays hundreds of webhooks while killing processes"
+)
+
 KILLS = {"agent": 3, "web worker": 1, "database": 1}
 POSTING_KILLS = {"web worker": 1}
 EVERY = 32

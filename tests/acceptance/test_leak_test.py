@@ -11,6 +11,8 @@ import pytest
 
 from testkit.serving import RESTANTE, ROOT, RestanteCommand
 
+pytestmark = pytest.mark.long_simulation(reason="runs the whole leak test, which kills processes")
+
 # A sitecustomize module that silently rolls back every ninth commit.
 FORGETS = """
 import itertools

@@ -37,7 +37,10 @@ from tests.support.mcp_clients import launch
 from tests.support.scripted_model import Script, scripted_model
 
 # Fixtures download the clients on a fresh machine, so only the test's body is timed.
-pytestmark = pytest.mark.timeout(180, func_only=True)
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats the login for each real MCP client"),
+    pytest.mark.timeout(180, func_only=True),
+]
 
 GUIDE = (launch.GUIDES / "connect-a-remote-mcp-client.md").read_text()
 INSTALLERS = {"claude": launch.install_claude_code, "codex": launch.install_codex}

@@ -34,7 +34,6 @@ def skip_to_next_check(team: Team) -> None:
     wait_until(lambda: team.channel.due_at != past, "the next check")
 
 
-@pytest.mark.acceptance
 @pytest.mark.servers_only
 def test_fifty_questions_cause_one_message_with_two_servers(
     database: TestDatabase, serve: Callable[..., Served], tmp_path: Path

@@ -13,6 +13,8 @@ from testkit import mysql
 from testkit.unavailable import run, skip_if_unavailable
 from tests.docs.pages import ROOT
 
+pytestmark = pytest.mark.version_matrix(reason="repeats tests on MySQL 8.0 and 8.4")
+
 FOLDERS = ("tests/migrations", "tests/races", "tests/restante/storage")
 
 

@@ -12,6 +12,8 @@ from tests.acceptance.outbox_writers import Purchase
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
 
+pytestmark = pytest.mark.long_simulation(reason="commits many transactions while killing processes")
+
 FIRST, SECOND, OTHER = Purchase(1, 0, 1), Purchase(2, 0, 2), Purchase(3, 1, 1)
 ROLLED_BACK = Purchase(4, 1, 2)
 

@@ -31,6 +31,8 @@ from tests.acceptance.test_sources import SECRET, GitHub
 from tests.support.listening import Listener
 from tests.support.octokit import sign_with_octokit
 
+pytestmark = pytest.mark.version_matrix(reason="repeats each check for four reverse proxies")
+
 ODD = "/api/v1//agents/%61%2Fb/..%2f/%2e/memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
 NORMALIZED = "/api/v1//agents/a%2Fb/..%2F/./memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
 """Traefik always normalizes escapes (RFC 3986, section 6.2.2). The SDKs send that form."""

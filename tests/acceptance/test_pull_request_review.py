@@ -21,7 +21,10 @@ from tests.support.ntfy import run_ntfy
 from tests.support.phone import Phone
 from tests.support.scripted_model import Json, Model, serve_model
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.timeout(400)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
+    pytest.mark.timeout(400),
+]
 
 TITLE = "#2 Add the average price (synchronize)"
 

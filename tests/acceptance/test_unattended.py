@@ -23,7 +23,7 @@ from tests.sdk.harness.workstation import list_descendants
 from tests.support.scripted_model import TOO_LONG, UNAVAILABLE, usage_limit
 
 pytestmark = [
-    pytest.mark.acceptance,
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
     pytest.mark.timeout(900),
     pytest.mark.parametrize("harness", ["claude", "codex"]),
 ]

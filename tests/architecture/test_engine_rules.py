@@ -6,7 +6,11 @@ import ast
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.architecture.sources import ROOT, calls, files, imports, name, names_used, tree
+
+pytestmark = pytest.mark.quick
 
 ENGINE = files(".py", "restante")
 SERVER = files(".py", "restante", "blueprints", "restante_server")

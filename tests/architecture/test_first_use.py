@@ -14,6 +14,8 @@ from sqlalchemy.orm import configure_mappers
 
 from restante.storage.statements import CompiledStatement
 
+pytestmark = pytest.mark.quick
+
 PACKAGES = ("blueprints", "restante", "restante_server")
 
 

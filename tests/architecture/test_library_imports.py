@@ -5,7 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from tests.architecture.sources import ROOT
+
+pytestmark = pytest.mark.quick
 
 
 def test_inbox_imports_without_server_libraries() -> None:

@@ -9,6 +9,8 @@ import pytest
 
 from tests.architecture.sources import SERVER, files, name, tree
 
+pytestmark = pytest.mark.quick
+
 _TABLE = r"(?:\w+\.)*(?:InboxEvent|ScheduledEvent)(?:\.__table__)?"
 WRITE = re.compile(
     rf"(?:update|insert)\w*\((?:session,\s*)?{_TABLE}\b|{_TABLE}\.(?:update|insert)\(|update_by_pk\(\)"

@@ -7,6 +7,8 @@ import pytest
 from bench.report import RELEASE_RESULTS, build_files
 from bench.results import Results, load
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def results() -> Results:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from bench import results
 from bench.harness.scenario import Outcome, Target
+
+pytestmark = pytest.mark.quick
 
 
 def test_saving_replaces_one_scenario_and_keeps_the_others(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.all_databases
+pytestmark = [pytest.mark.quick, pytest.mark.all_databases]
 
 
 @pytest.fixture

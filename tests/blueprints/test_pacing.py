@@ -33,8 +33,6 @@ MAX_HOLD_STEPS = 60_000
 
 @pytest.fixture
 def agent(world: World) -> Caller:
-    if not world.state.settings.embedded:
-        pytest.skip("Other databases run transactions concurrently.")
     return world.agent("acme", "worker", verbs("main"))
 
 

@@ -20,6 +20,8 @@ from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import build_body, create_sender
 from tests.blueprints.support.world import Caller, World, verbs
 
+pytestmark = pytest.mark.quick
+
 
 def suspend(world: World, *, suspended: bool = True) -> None:
     world.state.database.run(

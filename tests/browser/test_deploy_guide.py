@@ -29,7 +29,10 @@ from tests.browser.test_first_day import expect_heading, follow, press
 from tests.docs.test_deploy import find_blocks
 from tests.support.chromium import STEP_MILLISECONDS
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.timeout(400)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays a whole deployment behind Caddy"),
+    pytest.mark.timeout(400),
+]
 
 
 class Machine:

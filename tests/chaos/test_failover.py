@@ -20,6 +20,8 @@ from tests.acceptance.deployment import Deployment, call
 from tests.chaos.failover import Accepted, History, Replicated, replicated
 from tests.support.replication import wait_until_caught_up
 
+pytestmark = pytest.mark.long_simulation(reason="fails over to a real replica under load")
+
 
 @pytest.fixture
 def servers(backend: str, tmp_path: Path) -> Iterator[Replicated]:

@@ -18,6 +18,8 @@ from tests.chaos.history import Outcome
 from tests.chaos.run import run_faults
 from tests.chaos.system import Workload, system
 
+pytestmark = pytest.mark.long_simulation(reason="injects faults under load for minutes")
+
 SEED = 20
 PACE = 0.35
 """Leases still last one second, so some expire during a fault and some do not."""

@@ -15,6 +15,8 @@ from tests.chaos.run import check_run
 from tests.chaos.stress import WORKLOAD
 from tests.chaos.system import system
 
+pytestmark = pytest.mark.long_simulation(reason="runs random concurrent writes on each database")
+
 PUBLISHES = 400
 WRITES = {"publish", "claim", "ack", "settle", "turn", "release", "reject", "cancel", "redrive"}
 

@@ -22,7 +22,10 @@ from tests.docs.pages import ROOT, Block, blocks
 from tests.support.mcp_clients import launch
 from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.version_matrix(reason="runs the guide's program for each agent framework"),
+    pytest.mark.timeout(400),
+]
 
 FRAMEWORK_PAGE = "use-an-agent-framework.md"
 CONNECT_PAGE = "connect-claude-code-or-codex.md"

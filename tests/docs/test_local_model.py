@@ -18,7 +18,10 @@ from tests.sdk.real_server import Server
 from tests.support.local_model import LocalModel
 from tests.support.prompt_texts import JAPANESE, RUSSIAN
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [
+    pytest.mark.large_download(reason="needs llama.cpp and a model"),
+    pytest.mark.timeout(900),
+]
 
 EXAMPLE = "local_model_agent.py"
 INSTRUCTIONS = "Answer the question in the payload's text field. Decline any other request."

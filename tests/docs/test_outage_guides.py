@@ -23,7 +23,10 @@ from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import launch
 from tests.support.scripted_model import TOO_LONG, Blocks, Model, ProviderError, Reply, serve_model
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats an outage for each agent framework"),
+    pytest.mark.timeout(400),
+]
 
 CLOSED_PORT = "http://127.0.0.1:2"
 FRAMEWORKS = {
@@ -181,14 +184,12 @@ def test_handler_reports_an_outage_for_a_503_but_not_a_400(agent: GuideAgent, na
     assert "Cause: The service returned 503." in agent.process.log.read_text()
 
 
-@pytest.mark.acceptance
 @pytest.mark.parametrize("name", [*FRAMEWORKS, *COMMANDS])
 def test_closed_port_is_an_outage(agent: GuideAgent, name: str) -> None:
     agent.start(name, CLOSED_PORT)
     agent.expect_outage()
 
 
-@pytest.mark.acceptance
 def test_checkpointer_repeats_only_the_node_that_met_an_outage(agent: GuideAgent) -> None:
     with serve_model(reply_in_order(make_error(503), "Draft.", make_error(429), "Final.")) as model:
         agent.start("resumable_agent.py", model.url, setup=ADD_SECOND_NODE)

@@ -24,6 +24,8 @@ from tests.support.mcp_clients import launch
 from tests.support.phone import Phone, open_phone
 from tests.support.scripted_model import Model, serve_model
 
+pytestmark = pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
+
 PAGE = ROOT / "docs/get-started/review-pull-requests.md"
 
 

@@ -11,6 +11,8 @@ from tests.fuzz.transports import WSGITransport, record_injected_sql
 from tests.support.databases import TestDatabase
 from tests.support.session import known_url
 
+pytestmark = pytest.mark.long_simulation(reason="fuzzes every endpoint")
+
 
 @pytest.mark.timeout(600)
 def test_malicious_input_causes_no_error_leak_or_injection(

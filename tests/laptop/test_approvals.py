@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.laptop.simulator import HOUR, MINUTE, NIGHT, Laptop, Simulation, wait_for
 from tests.sdk.harness.workstation import Workstation
 from tests.sdk.real_server import COMMAND
 from tests.support.scripted_model import Model, serve_model
+
+pytestmark = pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 
 CALL = "echo ran >> calls; until [ -e gate ]; do sleep 0.1; done"
 

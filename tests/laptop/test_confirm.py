@@ -10,6 +10,8 @@ import pytest
 from tests.laptop.network import Part
 from tests.laptop.simulator import DAY, NIGHT, RESULT, Laptop, Simulation, wait_for
 
+pytestmark = pytest.mark.long_simulation(reason="simulates two laptops that vanish at every step")
+
 POST = (
     "touch posting; while [ -e hold ]; do sleep 0.1; done;"
     ' { cat "$RESTANTE_RESULT_FILE"; echo; } >> "../$RESTANTE_EVENT_ID.posts"'

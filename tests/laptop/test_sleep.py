@@ -13,6 +13,8 @@ from tests.laptop.network import Loss, Part
 from tests.laptop.simulator import DAY, MINUTE, NIGHT, Laptop, Simulation, wait_for
 from tests.sdk.real_server import COMMAND
 
+pytestmark = pytest.mark.long_simulation(reason="simulates nights and power cuts on a laptop")
+
 
 def wait_for_exit(command: psutil.Process) -> None:
     wait_for(lambda: not is_running(command.pid), "the command to exit")

@@ -18,6 +18,8 @@ from testkit.serving import SECRET_KEY
 from tests.laptop.simulator import HOUR, MINUTE, PERSON, Laptop, Simulation, wait_for
 from tests.support.ntfy import NtfyServer, run_ntfy
 
+pytestmark = pytest.mark.long_simulation(reason="simulates many nights on a laptop")
+
 DARK_WAKES = 16
 LOST_RESPONSES = {2: "grant_type=refresh_token", 5: '"resume"', 8: '/ack|"ack"', 11: "/subscribe"}
 """The request during whose response the laptop falls asleep again, by the number of the wake."""
@@ -84,7 +86,7 @@ def pass_night(simulation: Simulation, laptop: Laptop, events: list[str]) -> Non
     "counts",
     [
         pytest.param([6], id="night"),
-        pytest.param([7] * 6 + [8], id="week", marks=pytest.mark.acceptance),
+        pytest.param([7] * 6 + [8], id="week"),
     ],
 )
 def test_each_command_runs_once_and_the_person_gets_only_questions(

@@ -7,12 +7,15 @@ import re
 import sys
 from typing import Any
 
+import pytest
 from sqlalchemy import Engine, event
 
 from restante.storage.engine import make_engine
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import upgrade
 from tests.architecture.sources import imports, tree
+
+pytestmark = pytest.mark.quick
 
 # Add a line for each new migration. Change a line only if an upgrade of SQLAlchemy or Alembic
 # spells the same schema differently. MariaDB shares the checksum of MySQL.

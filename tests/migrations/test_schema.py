@@ -20,6 +20,8 @@ from tests.architecture.sources import ROOT
 from tests.support.databases import create_migrated
 from tests.support.schemas import parts
 
+pytestmark = pytest.mark.quick
+
 MIGRATIONS = ROOT / "migrations"
 # Only the first release of a minor version may have these. The changelog says to stop all servers.
 OFFLINE_MIGRATIONS = ("0006", "0007", "0014", "0015", "0016")

@@ -11,7 +11,7 @@ from tests.model.search import Failure, search
 from tests.support.databases import TestDatabase
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="runs random sequences of operations")
 @pytest.mark.timeout(900)
 def test_server_matches_reference_model(database: TestDatabase) -> None:
     assert len(search(database, seed=1, sequences=20)) > 500

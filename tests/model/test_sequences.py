@@ -8,6 +8,8 @@ from tests.model.machine import replay
 from tests.model.messages import Claim, Message, Resume, Settle, Work
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 HEAD_IS_AMENDED = [
     ("set_on_quarantine", "hold"),
     ("publish", "cy", Message("e1", key="k"), Message("e2", key="k")),

@@ -20,7 +20,10 @@ from testkit import unavailable
 from tests.packaging.environments import find_distributions, install_from_index, run, serving
 from tests.support import npm
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.timeout(900)]
+pytestmark = [
+    pytest.mark.large_download(reason="installs each package with its dependencies"),
+    pytest.mark.timeout(900),
+]
 
 NPM_PACKAGE = f"restante-agent-{__version__}.tgz"
 STRAY_FILE = re.compile(

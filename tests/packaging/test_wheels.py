@@ -146,6 +146,7 @@ def test_library_publishes_with_only_its_oldest_dependencies(
     assert run(library, "python", "-c", PUBLISH, *arguments, cwd=tmp_path) == "1\n"
 
 
+@pytest.mark.version_matrix(reason="installs the newest dependencies")
 @pytest.mark.timeout(900)
 def test_wheels_work_with_the_newest_allowed_dependencies(
     wheels: list[str], tmp_path: Path

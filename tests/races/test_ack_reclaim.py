@@ -10,7 +10,7 @@ from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, claiming, ids, later
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 
 
 def test_ack_after_reclaim_is_stale(inbox: AgentInbox) -> None:

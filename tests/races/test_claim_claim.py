@@ -10,7 +10,7 @@ from testkit.factories import AgentInbox
 from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import acking, cancelling, claiming, ids, publishing
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])

@@ -16,7 +16,7 @@ from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 
 
 class Cursor:

@@ -9,7 +9,7 @@ from testkit.factories import AgentInbox
 from tests.races.players import Player, at_once
 from tests.races.verbs import acking, cancelling, publishing, releasing
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 
 
 def test_event_published_during_an_ack_is_claimed_next(inbox: AgentInbox) -> None:

@@ -6,6 +6,8 @@ import pytest
 
 from restante.crypto import DecryptionFailed, Encryptor
 
+pytestmark = pytest.mark.quick
+
 OLD, NEW = "o" * 40, "n" * 40
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.errors import (
     MAX_ITEM_CHARACTERS,
     InboxFull,
@@ -9,6 +11,8 @@ from restante.errors import (
     RecipientRefused,
     ValidationFailed,
 )
+
+pytestmark = pytest.mark.quick
 
 
 def test_error_message_lists_fields_and_recipients() -> None:

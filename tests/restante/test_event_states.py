@@ -11,6 +11,8 @@ from restante.lifecycle import State
 from restante.models.inbox import InboxEvent, PublicationKey, ScheduledEvent
 from testkit.factories import AgentInbox
 
+pytestmark = pytest.mark.quick
+
 FORBIDDEN = [
     ("pending", {"state": State.CLAIMED}),
     ("pending", {"consumer": "somebody"}),

@@ -17,6 +17,8 @@ from restante.lifecycle import (
     effective_state,
 )
 
+pytestmark = pytest.mark.quick
+
 NOW = datetime(2026, 1, 1, 12)
 TICK = timedelta(microseconds=1)
 

@@ -9,6 +9,8 @@ import pytest
 
 from restante.lifecycle import ClaimEnd, StaleReason, State, check_fence
 
+pytestmark = pytest.mark.quick
+
 NOW = datetime(2026, 1, 1, 12)
 TICK = timedelta(microseconds=1)
 RELEASED, LEASE_EXPIRED, NEVER = ClaimEnd.RELEASED, ClaimEnd.LEASE_EXPIRED, ClaimEnd.NONE

@@ -150,6 +150,7 @@ def sqlite(tables_on: Callable[[str], tuple[str, Any]]) -> Any:
     return tables_on("sqlite")
 
 
+@pytest.mark.long_simulation(reason="runs other tests again for each mutant")
 @pytest.mark.parametrize(
     "function", GUARDS, ids=lambda f: f"{f.__module__.split('.')[-1]}.{f.__name__}"
 )

@@ -8,6 +8,8 @@ import pytest
 
 from restante.tokens import decode_base64url, encode_base64url, hash_secret, new_secret
 
+pytestmark = pytest.mark.quick
+
 
 def test_secret_is_a_prefix_and_256_random_bits() -> None:
     secret = new_secret("rst_")

@@ -20,6 +20,8 @@ from restante.operations.instance_dir import (
 )
 from restante_server.config import Settings, SettingsError, load_settings
 
+pytestmark = pytest.mark.quick
+
 SECRET = "a-secret-key-for-tests-that-is-long-enough"
 SERVER = "mysql://restante:hidden-password@db.example/restante"
 

@@ -13,6 +13,8 @@ from sqlalchemy.exc import IntegrityError
 from restante.errors import NotFound, RecipientRefused
 from restante_server.logs import make_formatter
 
+pytestmark = pytest.mark.quick
+
 TEXT, JSON = make_formatter("text"), make_formatter("json")
 
 

@@ -22,6 +22,8 @@ from testkit.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 AT = datetime(2031, 5, 1)
 
 

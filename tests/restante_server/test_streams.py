@@ -15,6 +15,8 @@ from restante_server.streams import (
     Stream,
 )
 
+pytestmark = pytest.mark.quick
+
 P = b"p" * 16
 
 

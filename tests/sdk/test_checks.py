@@ -19,6 +19,8 @@ from tests.sdk.conftest import BASE
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer
 
+pytestmark = pytest.mark.quick
+
 CLIENT, ASYNC_CLIENT = Client(BASE, AGENT, SECRET), AsyncClient(BASE, AGENT, SECRET)
 RECEIVER = Receiver(["secret"])
 

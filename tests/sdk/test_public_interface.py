@@ -22,6 +22,8 @@ from tests.sdk.agents import make_delivery
 from tests.sdk.conftest import BASE
 from tests.sdk.fake_responses import AGENT, SECRET
 
+pytestmark = pytest.mark.quick
+
 PAGE = (ROOT / "docs/reference/python-sdk.md").read_text(encoding="utf-8")
 TYPED_PROGRAM = """\
 from typing import assert_type

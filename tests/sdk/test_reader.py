@@ -14,6 +14,8 @@ from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken
 
+pytestmark = pytest.mark.quick
+
 
 def make_reader(inbox: FakeInbox, clock: ManualClock, path: Path, **options: Any) -> Reader:
     client = make_client(inbox, clock)

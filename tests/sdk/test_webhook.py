@@ -17,6 +17,8 @@ from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
 from restante_agent.webhook import ChallengeResponse, Delivery, Receiver, VerificationError
 
+pytestmark = pytest.mark.quick
+
 NEW, OLD = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"
 NOW = datetime(2031, 5, 1, 12)
 SECONDS = NOW.replace(tzinfo=UTC).timestamp()

@@ -15,6 +15,8 @@ import pytest
 import restante_agent
 from tests.sdk_js.node_tests import LIST_MEMBERS, run_program, with_package
 
+pytestmark = pytest.mark.quick
+
 LIST_API = """
 import * as sdk from "restante-agent";
 import * as all from "restante-agent/errors";

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.sdk_js.wire_types import TARGET, fetch_document, render_types
+
+pytestmark = pytest.mark.quick
 
 
 def test_wire_types_are_current(tmp_path: Path) -> None:

@@ -12,6 +12,8 @@ from tests.soak.installation import install
 from tests.soak.run import report, run_traffic
 from tests.support.npm import node
 
+pytestmark = pytest.mark.long_simulation(reason="uses every feature under load")
+
 
 @pytest.mark.slow
 def test_every_feature_succeeds_and_is_measured(tmp_path: Path) -> None:

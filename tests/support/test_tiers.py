@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from testkit import mariadb
-from tests.support import integration_tests, quick_tests, tiers
+from tests.support import tiers
+
+pytestmark = pytest.mark.quick
 
 TESTS = Path(__file__).resolve().parents[1]
 SERVERS = ["mariadb", "mysql"]
@@ -22,7 +24,8 @@ def make_test(folder: str, marker: pytest.MarkDecorator | None = None, **params:
     markers = {} if marker is None else {marker.name: marker.mark}
     return SimpleNamespace(
         path=TESTS / folder / "test_example.py",
-        name="test_example",
+        nodeid="test_example",
+        iter_markers=markers.values,
         config=SimpleNamespace(args_source=pytest.Config.ArgsSource.ARGS),
         get_closest_marker=markers.get,
         callspec=SimpleNamespace(params=params),
@@ -93,46 +96,55 @@ def test_fast_tier_takes_tests_without_a_database() -> None:
     assert tiers.choose_tier(make_test("sdk"), "mariadb") == "fast"
 
 
-def test_unlisted_file_is_fast_only_if_the_command_line_selects_tests() -> None:
-    test = make_test("sdk")
+@pytest.mark.parametrize(
+    ("folder", "marker", "backend", "expected"),
+    [
+        ("new_folder", None, "sqlite", "integration"),
+        ("new_folder", None, "mysql", "rest"),
+        ("new_folder", pytest.mark.quick, "sqlite", "fast"),
+        ("new_folder", pytest.mark.slow, "sqlite", "integration"),
+        ("new_folder", pytest.mark.servers_only, "mysql", "integration"),
+        ("new_folder", pytest.mark.long_simulation(reason="a week"), "sqlite", "rest"),
+        ("attacks", None, "mysql", "integration"),
+        ("migrations", None, "mariadb", "integration"),
+    ],
+)
+def test_new_test_runs_in_ci_unless_it_opts_out(
+    folder: str, marker: pytest.MarkDecorator | None, backend: str, expected: str
+) -> None:
+    test = make_test(folder, marker, backend=backend)
     test.config.args_source = pytest.Config.ArgsSource.TESTPATHS
-    for keyword, tier in (("", "rest"), ("claim", "fast")):
-        test.config.option = SimpleNamespace(keyword=keyword)
-        assert tiers.choose_tier(test, "mariadb") == tier
+    test.config.option = SimpleNamespace(keyword="")
+    assert tiers.choose_tier(test, "mariadb") == expected
 
 
-def test_integration_tier_takes_the_runs_of_its_files_that_are_not_fast() -> None:
-    for kind, tier in (("mariadb", "fast"), ("mysql", "integration")):
-        test = make_test("races", pytest.mark.servers_only, backend=kind)
-        test.path = TESTS / "races/test_claim_claim.py"
-        assert tiers.choose_tier(test, "mariadb") == tier
+def test_opting_out_needs_a_reason() -> None:
+    with pytest.raises(pytest.UsageError, match="add reason="):
+        tiers.choose_tier(make_test("sdk", pytest.mark.large_download), "mariadb")
 
 
-def test_listed_files_exist() -> None:
-    listed = (*quick_tests.FILES, *integration_tests.FILES, *integration_tests.SINGLE_TESTS)
-    assert [path for path in listed if not path.is_file()] == []
-
-
-def test_single_integration_tests_name_a_test_or_a_page() -> None:
-    for path, parts in integration_tests.SINGLE_TESTS.items():
-        for part in parts:
-            assert f"def {part}" in path.read_text() or (TESTS.parent / part).exists()
+def test_at_most_one_function_in_ten_may_opt_out() -> None:
+    chosen = {f"test_{number}[sqlite]": "integration" for number in range(9)}
+    chosen |= {"test_0[mysql]": "rest", "test_long": "rest"}
+    tiers.check_ci_share(chosen)
+    with pytest.raises(pytest.UsageError, match="9 of 11"):
+        tiers.check_ci_share(chosen | {"test_longer": "rest"})
 
 
 def test_every_package_has_a_quick_test() -> None:
     packages = ("blueprints", "restante", "restante_server", "sdk")
-    folders = {path.parent for name in packages for path in (TESTS / name).rglob("test_*.py")}
-    assert folders - {path.parent for path in quick_tests.FILES} == set()
-
-
-def test_every_guarantee_of_the_readme_has_quick_tests() -> None:
-    readme = (TESTS.parent / "README.md").read_text()
-    section = readme.partition("## Guarantees")[2].partition("\n## ")[0]
-    assert re.findall(r"\n- \*\*(.+?)\*\*", section) == list(quick_tests.BY_GUARANTEE)
+    files = [path for name in packages for path in (TESTS / name).rglob("test_*.py")]
+    covered = {path.parent for path in files if "mark.quick" in path.read_text()}
+    assert {path.parent for path in files} - covered == set()
 
 
 def test_listed_folders_exist() -> None:
-    folders = (*tiers.SLOW_FOLDERS, *tiers.END_TO_END_FOLDERS, *tiers.ALL_DATABASES_FOLDERS)
+    folders = (
+        *tiers.SLOW_FOLDERS,
+        *tiers.END_TO_END_FOLDERS,
+        *tiers.ALL_DATABASES_FOLDERS,
+        *tiers.REPEATED_IN_CI_FOLDERS,
+    )
     assert [folder for folder in folders if not (TESTS / folder).is_dir()] == []
 
 

@@ -1,4 +1,8 @@
-"""Which databases a test runs on, and in which of the three tiers.
+"""Which databases a test runs on, and which command runs it.
+
+A test runs in CI unless it opts out with one of the markers in `OPT_OUTS`, which take a reason.
+`make test` runs the part that is marked `quick`, `make test-integration` the rest of CI, and
+`make test-all` everything.
 
 A database test runs on SQLite and on MySQL, because their SQL differs throughout the engine. There
 are two exceptions, and `--all-databases` turns both off:
@@ -9,29 +13,29 @@ are two exceptions, and `--all-databases` turns both off:
 - The other tests in `END_TO_END_FOLDERS` run only on MySQL. They check processes and HTTP, with
   SQL that faster tests already run on SQLite.
 
-The fast tier runs each test once: on SQLite, or on one database server if the test is marked
-`servers_only`. It leaves out the tests that are marked `slow` or `one_server`, and `SLOW_FOLDERS`.
-Unless the command line selects tests, it also runs only the files in `quick_tests`.
-The integration tier takes the remaining tests of `integration_tests`, and the last tier all others.
+CI runs a test on only one of its databases: SQLite, unless the test needs a server. It repeats the
+tests that are marked `servers_only` or `all_databases`, and those in `REPEATED_IN_CI_FOLDERS`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
 
 from testkit import mariadb
-from tests.support import integration_tests, quick_tests
 
 _TESTS = Path(__file__).resolve().parents[1]
+
+OPT_OUTS = ("long_simulation", "version_matrix", "large_download")
+MIN_CI_SHARE = 0.9
+"""The share of all test functions that CI must run."""
 
 SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "laptop", "packaging")
 END_TO_END_FOLDERS = ("acceptance", "attacks")
 ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
-
-LEFT_OUT = "Run `make test-integration` and `make test-all` for the remaining tests."
+REPEATED_IN_CI_FOLDERS = ("migrations", "races")
 
 
 def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) -> list[str]:
@@ -41,6 +45,9 @@ def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) 
     limit the choice.
     """
     servers = [kind for kind in available if kind != "sqlite"]
+    sqlite = ["sqlite"] if "sqlite" in available else []
+    if test.get_closest_marker("sqlite_only"):
+        return sqlite
     if marker := test.get_closest_marker("one_server"):
         return [kind for kind in servers if kind in marker.args] or servers[:1]
     if test.get_closest_marker("servers_only"):
@@ -49,7 +56,6 @@ def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) 
         return available
     if _is_in(test.path, ALL_DATABASES_FOLDERS):
         return available
-    sqlite = ["sqlite"] if "sqlite" in available else []
     server = ["mysql"] if "mysql" in servers else servers
     if _is_in(test.path, END_TO_END_FOLDERS):
         return server or sqlite
@@ -71,19 +77,56 @@ def is_left_out(path: Path, config: pytest.Config) -> bool:
     """Return whether the fast tier leaves out this folder or test file."""
     if _is_in(path, SLOW_FOLDERS):
         return True
-    is_selected = config.args_source is pytest.Config.ArgsSource.ARGS or config.option.keyword
-    return not is_selected and path.name.startswith("test_") and path not in quick_tests.FILES
+    if has_selection(config) or not path.match("test_*.py"):
+        return False
+    return b"mark.quick" not in path.read_bytes()  # Importing every file would take much longer.
+
+
+def can_run(test: pytest.Item) -> bool:
+    """Return False for the combination of SQLite with a parameter that is marked `servers_only`."""
+    return not (_find_database(test) == "sqlite" and test.get_closest_marker("servers_only"))
 
 
 def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
-    """Return "fast", "integration" or "rest" for one run of a test on one database."""
+    """Return "fast", "integration" or "rest" for one run of a test on one database.
+
+    Raises:
+        pytest.UsageError: The test opts out of CI without a reason.
+    """
+    markers = {marker.name: marker for marker in test.iter_markers()}
+    for name in markers.keys() & OPT_OUTS:
+        if not markers[name].kwargs.get("reason"):
+            raise pytest.UsageError(f'{test.nodeid}: add reason="…" to the marker `{name}`.')
+        return "rest"
+    if _find_database(test) in (None, fast_server if "servers_only" in markers else "sqlite"):
+        is_slow = markers.keys() & {"slow", "one_server"} or _is_in(test.path, SLOW_FOLDERS)
+        is_wanted = "quick" in markers or has_selection(test.config)
+        return "fast" if is_wanted and not is_slow else "integration"
+    needs_servers = markers.keys() & {"servers_only", "one_server", "all_databases"}
+    if needs_servers or _is_in(test.path, END_TO_END_FOLDERS + REPEATED_IN_CI_FOLDERS):
+        return "integration"
+    return "rest"
+
+
+def check_ci_share(tier_by_id: Mapping[str, str]) -> None:
+    """Raise UsageError if too many test functions have opted out of CI. The keys are node IDs."""
+    functions = {node_id.partition("[")[0] for node_id in tier_by_id}
+    in_ci = {node_id.partition("[")[0] for node_id, tier in tier_by_id.items() if tier != "rest"}
+    if len(in_ci) < MIN_CI_SHARE * len(functions):
+        raise pytest.UsageError(
+            f"CI runs {len(in_ci)} of {len(functions)} test functions, but it must run "
+            f"{MIN_CI_SHARE:.0%}. Make some tests faster instead of opting out."
+        )
+
+
+def has_selection(config: pytest.Config) -> bool:
+    """Return whether the command line selects tests. `make test` then needs no `quick` marker."""
+    return config.args_source is pytest.Config.ArgsSource.ARGS or bool(config.option.keyword)
+
+
+def _find_database(test: pytest.Item) -> object:
     params = test.callspec.params if hasattr(test, "callspec") else {}
-    database = params.get("backend") or params.get("application_backend")
-    fast_database = fast_server if test.get_closest_marker("servers_only") else "sqlite"
-    is_slow = test.get_closest_marker("slow") or test.get_closest_marker("one_server")
-    if database in (None, fast_database) and not (is_slow or is_left_out(test.path, test.config)):
-        return "fast"
-    return "integration" if integration_tests.is_listed(test.path, test.name) else "rest"
+    return params.get("backend") or params.get("application_backend")
 
 
 def _is_in(path: Path, folders: Sequence[str]) -> bool:

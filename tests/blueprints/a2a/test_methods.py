@@ -21,7 +21,7 @@ from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 AT_ONCE = {"returnImmediately": True}
 

@@ -17,7 +17,7 @@ from tests.blueprints.support.administration import (
 )
 from tests.blueprints.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 
 def test_created_agent_can_publish_and_claim(world: World, admin: Caller) -> None:

@@ -9,7 +9,7 @@ import pytest
 from tests.blueprints.support.administration import administrator, faults
 from tests.blueprints.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 
 def entries(caller: Caller, query: str = "") -> list[dict[str, Any]]:

@@ -17,6 +17,8 @@ from tests.blueprints.support.callbacks import (
 )
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
+pytestmark = pytest.mark.quick
+
 SCOPES = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:audit:read")
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.blueprints.support.administration import administrator, audited, faults
 from tests.blueprints.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 
 def replace_grants(caller: Caller, agent: Caller, *grants: Any) -> Any:

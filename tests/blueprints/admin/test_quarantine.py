@@ -11,6 +11,8 @@ from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 ADMIN = "/api/v1/admin"
 
 

@@ -28,7 +28,7 @@ from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
-pytestmark = pytest.mark.usefixtures("alice")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
 NEW_KEY = "a-new-secret-key-that-is-long-enough"
 INVALID_FIELDS: dict[str, list[Any]] = {
     "name": ["", " x", "a\x00", "x" * 191, None, "src_" + "0" * 32],

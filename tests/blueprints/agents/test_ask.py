@@ -25,7 +25,7 @@ from tests.blueprints.support.asks import (
 )
 from tests.blueprints.support.world import Caller, World, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 DAY = 86400
 CLAIM_ID = "a-claim-to-repeat"
 ERROR = {"code": "broken", "message": "It broke."}

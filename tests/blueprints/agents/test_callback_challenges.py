@@ -22,6 +22,8 @@ from tests.blueprints.support.callbacks import (
 )
 from tests.blueprints.support.world import Caller, World, verbs
 
+pytestmark = pytest.mark.quick
+
 OTHER_TENANT_SECRET = "the secret of another tenant, thirty-two bytes"
 
 

@@ -7,7 +7,7 @@ import pytest
 from restante.context import PAGE_BYTES
 from tests.blueprints.support.world import Caller
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 
 def pages(agent: Caller, query: str) -> list[list[str]]:

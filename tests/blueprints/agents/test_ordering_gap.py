@@ -7,7 +7,7 @@ import pytest
 from tests.blueprints.support.asks import WHY, run_timers, settle, start
 from tests.blueprints.support.world import Caller, World
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 
 def test_gap_counts_quarantined_cancelled_and_expired_events(

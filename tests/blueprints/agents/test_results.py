@@ -12,7 +12,7 @@ from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 LIMIT = 256 * 1024
 LARGEST = '"' + "x" * (LIMIT - 2) + '"'

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
+
+pytestmark = pytest.mark.quick
 
 
 def test_resume_claims_nothing_new_and_a_night_is_one_timeline_entry(

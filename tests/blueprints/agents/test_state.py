@@ -5,8 +5,11 @@ from __future__ import annotations
 import gzip
 
 import orjson
+import pytest
 
 from tests.blueprints.support.world import Caller, World
+
+pytestmark = pytest.mark.quick
 
 
 def fill(caller: Caller, keys: int, size: int = 10) -> None:

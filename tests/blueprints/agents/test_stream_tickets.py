@@ -16,7 +16,7 @@ from restante.models.notifications import SubscribeTicket
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 
 def create_ticket(caller: Caller) -> str:

@@ -12,6 +12,8 @@ from werkzeug.wrappers import Response
 from tests.blueprints.api_common.test_validation import JSON, pointers, publication
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def settings() -> dict[str, object]:

@@ -24,6 +24,8 @@ from restante.notifications.hub import Subscription
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support.world import Caller, World, verbs
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def settings() -> dict[str, object]:

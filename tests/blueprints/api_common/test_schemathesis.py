@@ -86,6 +86,7 @@ def choose_modes(label: str) -> list[GenerationMode]:
     return list(GenerationMode) if can_be_invalid else [GenerationMode.POSITIVE]
 
 
+@pytest.mark.long_simulation(reason="fuzzes every endpoint")
 @pytest.mark.parametrize(
     ("label", "mode"), [(label, mode) for label in LABELS for mode in choose_modes(label)]
 )

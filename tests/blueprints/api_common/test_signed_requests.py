@@ -31,6 +31,8 @@ from tests.blueprints.support.signed_requests import (
 )
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def settings() -> dict[str, object]:

@@ -32,6 +32,8 @@ from tests.blueprints.support.world import World, verbs
 from tests.browser.pages import pages_of
 from tests.support.sample_history import write_sample_history
 
+pytestmark = pytest.mark.quick
+
 MAX_PAGE_BYTES = 120 * 1024
 """The most that a browser with an empty cache downloads for a page and its assets."""
 STANDALONE_PATHS = ("/account", "/device", "/sign-in")

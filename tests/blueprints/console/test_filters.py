@@ -10,6 +10,8 @@ from blueprints.console.common import filters
 from blueprints.console.common.filters import age, error_trace, full_stop, plural, untrusted_block
 from blueprints.console.common.json_viewer import view_json
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("seconds", "expected"),

@@ -21,6 +21,8 @@ from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def commits() -> Iterator[list[bool]]:

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from blueprints.console.common.markdown import render_markdown
 
+pytestmark = pytest.mark.quick
+
 TAGS = re.compile(
     r"</?(p|h3|ul|ol|li|blockquote|pre|code|hr|br|em|strong|table|thead|tbody|tr|th|td|div)"
     r'( class="(meta|plain-text)"| value="(?P<number>\d+)")?>'

@@ -16,6 +16,8 @@ from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def resource(world: World) -> str:

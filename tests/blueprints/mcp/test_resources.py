@@ -9,6 +9,8 @@ from tests.blueprints.support.mcp import VERSIONS, send
 from tests.blueprints.support.mcp_model import BLOCK, HOSTILE
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_resource_shows_open_events_without_claiming_them(

@@ -14,6 +14,8 @@ from tests.blueprints.oauth.forged_tokens import (
 )
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def database(sqlite_database: TestDatabase) -> TestDatabase:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.models.auth import ServerKey
 from tests.blueprints.oauth.conftest import Server, make_app
+
+pytestmark = pytest.mark.quick
 
 
 def test_all_workers_share_one_signing_key(server: Server) -> None:

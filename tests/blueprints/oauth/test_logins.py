@@ -19,7 +19,7 @@ from restante.permissions.token_scopes import InvalidScope
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.login_helpers import Login, make_approver
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def test_approved_device_gets_its_tokens_once(login: Login) -> None:

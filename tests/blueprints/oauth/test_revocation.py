@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from sqlalchemy import delete, insert, update
 from sqlalchemy.sql import Executable
 
@@ -16,6 +17,8 @@ from restante.storage.clock import database_now
 from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
+
+pytestmark = pytest.mark.quick
 
 
 def change(server: Server, statement: Executable) -> None:

@@ -10,6 +10,8 @@ from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def producer(world: World) -> Caller:

@@ -11,6 +11,8 @@ from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 JSON = "application/json"
 
 

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.restante.snapshot import unchanged
+
+pytestmark = pytest.mark.quick
 
 
 def list_all_ids(caller: Caller, query: str) -> list[str]:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from werkzeug.test import TestResponse
 
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.world import World
+
+pytestmark = pytest.mark.quick
 
 
 def read_nonce(response: TestResponse) -> str:

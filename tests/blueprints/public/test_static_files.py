@@ -9,6 +9,8 @@ import pytest
 from blueprints.public.static_files import STATIC_ROOT
 from tests.blueprints.support.world import World
 
+pytestmark = pytest.mark.quick
+
 GZIP = {"Accept-Encoding": "gzip"}
 
 

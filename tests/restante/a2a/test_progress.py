@@ -23,6 +23,8 @@ from tests.blueprints.support.a2a import get_state, get_text
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 Ending = Callable[[AgentInbox, bytes], object]
 
 

@@ -22,6 +22,8 @@ from restante.operations.offboarding import set_status
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")
 SCOPES = ("tenant:events:publish", "agent:*:publish")
 Verb = Callable[[Session, AdminCaller], Any]

@@ -22,6 +22,8 @@ from restante.models.auth import Credential
 from restante.models.inbox import Inbox
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def tenant_id(database: TestDatabase) -> bytes:

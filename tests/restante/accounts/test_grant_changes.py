@@ -22,6 +22,8 @@ from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.permissions.scopes import ScopeAction, parse_scopes
 from testkit.factories import AgentInbox, Tenant, make_tenant
 
+pytestmark = pytest.mark.quick
+
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), request_id="r1")
 
 

@@ -11,6 +11,8 @@ from restante.accounts.redaction import (
 )
 from restante.errors import ValidationFailed
 
+pytestmark = pytest.mark.quick
+
 
 def redacted(payload: bytes, *rules: str) -> str:
     return RedactedJson(payload, rules).read().decode().replace("\0", "#")

@@ -34,6 +34,8 @@ from testkit.factories import Tenant
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 TENANT = new_id()
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")
 

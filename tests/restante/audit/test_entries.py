@@ -15,6 +15,8 @@ from restante.audit.entries import (
 )
 from restante.models.audit import AuditEntry
 
+pytestmark = pytest.mark.quick
+
 SECRETS = (
     ("rst_ZFq8QyH2cX1v9m3J0aVwE7", "ZFq8QyH2cX1v9m3J0aVwE7"),
     ("rstr_ZFq8QyH2cX1v9m3J0aVwE7", "ZFq8QyH2cX1v9m3J0aVwE7"),

@@ -19,6 +19,8 @@ from tests.restante.audit.test_chain import TENANT, add, rows
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 
 def change_reason(session: Session) -> None:
     _update(session, 3, reason="another")

@@ -36,6 +36,8 @@ from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 GRANTS = ("agent:p1:read", "agent:p1:claim", "agent:p1:memory")
 FROM = AuditContext(Actor(ActorKind.MEMBER, "opr_x"), "192.0.2.7", "request-1")
 

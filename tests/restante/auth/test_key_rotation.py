@@ -33,7 +33,7 @@ from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 SECRETS = ["s" * 20 + "ecret-of-tests-1"]
 OTHERS = ["o" * 20 + "ther-of-tests-12"]

@@ -13,6 +13,8 @@ from restante.quarantine.selection import FailureFilter
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, admin_of, order, poison, start, work_off
 
+pytestmark = pytest.mark.quick
+
 
 def job_progress(inbox: AgentInbox, chosen=None, **members) -> list[JobProgress]:
     return inbox.run(lambda s: list_job_progress(s, admin_of(inbox.tenant), chosen, **members))

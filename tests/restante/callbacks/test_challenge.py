@@ -16,6 +16,8 @@ from restante.egress.client import EgressResponse
 from restante.errors import ValidationFailed
 from tests.vectors.rfc9421 import DATA
 
+pytestmark = pytest.mark.quick
+
 SECRET = "a secret of at least thirty-two bytes"
 NOW = datetime(2026, 1, 1, 12)
 

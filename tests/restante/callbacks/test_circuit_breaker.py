@@ -13,6 +13,8 @@ from restante.callbacks.circuit_breaker import (
 )
 from restante.models.callbacks import Circuit
 
+pytestmark = pytest.mark.quick
+
 MATRIX = """
            turn      answered  failed  idle
 closed     closed    closed    open    closed

@@ -19,7 +19,7 @@ from tests.blueprints.support.callbacks import http, right
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 @pytest.fixture

@@ -21,6 +21,8 @@ from restante.egress.client import EgressResponse
 from restante.egress.url import parse_url
 from restante.models.callbacks import DeliveryOutcome
 
+pytestmark = pytest.mark.quick
+
 KEY = OKPKey.generate_key("Ed25519")
 SECRETS = ["whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", "an earlier secret of thirty-two bytes"]
 BODY = b'{"event_id":"evt_1"}'

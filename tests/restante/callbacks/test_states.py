@@ -13,6 +13,8 @@ from restante.callbacks.callbacks import (
 )
 from restante.models.callbacks import CallbackStatus
 
+pytestmark = pytest.mark.quick
+
 # passed, failed: the challenge
 MATRIX = """
             passed    failed   change approve reject   suspend   resume remove

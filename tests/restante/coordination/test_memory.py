@@ -41,6 +41,8 @@ from tests.restante.coordination.memory_helpers import (
 )
 from tests.support.caps import lower_caps
 
+pytestmark = pytest.mark.quick
+
 ABSENT = Precondition(present=False)
 PRESENT = Precondition(present=True)
 

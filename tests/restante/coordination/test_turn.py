@@ -36,6 +36,8 @@ from tests.restante.coordination.memory_helpers import (
 from tests.restante.snapshot import snapshot
 from tests.support.caps import lower_caps
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def inbox(tenant: Tenant) -> AgentInbox:

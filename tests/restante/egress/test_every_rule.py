@@ -15,6 +15,8 @@ from restante.egress.url import parse_host, parse_url
 from tests.restante.egress.canned import PUBLIC, FakeResolver, canned
 from tests.restante.egress.mutants import TABLES, mutants, without_range
 
+pytestmark = pytest.mark.quick
+
 HOOK = "https://hooks.example.com"
 PLAIN = Policy()
 ALLOWING = Policy(

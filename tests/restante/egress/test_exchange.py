@@ -14,6 +14,8 @@ from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Purpose
 from tests.restante.egress.canned import OK, CannedLine, FakeDialer, FakeResolver, canned
 
+pytestmark = pytest.mark.quick
+
 URL = "https://hooks.example.com:8443/a/../b?x=%2F..&y"
 
 

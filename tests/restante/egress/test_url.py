@@ -16,6 +16,8 @@ from restante.egress.policy import check_url
 from restante.egress.url import parse_url
 from tests.restante.egress.canned import canned
 
+pytestmark = pytest.mark.quick
+
 PIECES = st.sampled_from(
     [
         *("https", "HTTP", "ftp", ":", "/", "//", "\\", "@", "#", "?", "%", "%2e", "[", "]", "."),

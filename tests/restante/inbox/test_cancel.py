@@ -15,6 +15,8 @@ from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("state", ["pending", "delayed", "waiting", "quarantined", "scheduled"])
 def test_unclaimed_event_is_cancelled(

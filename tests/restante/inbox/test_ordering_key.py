@@ -9,7 +9,7 @@ from restante.lifecycle import State
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def publish_three(inbox: AgentInbox, **members: object) -> list[bytes]:

@@ -16,7 +16,7 @@ from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, pass_time
 from tests.restante.snapshot import unchanged
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def numbers(inbox: AgentInbox, *slugs: str, **members: object) -> list[int]:

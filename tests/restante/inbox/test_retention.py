@@ -21,6 +21,8 @@ from restante.models.inbox import ArchivedEvent, EventContent
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.quick
+
 
 def archived(inbox: AgentInbox) -> dict[bytes, object]:
     rows = inbox.run(lambda s: s.execute(select(ArchivedEvent.__table__)).all())

@@ -12,7 +12,7 @@ from restante.errors import ValidationFailed
 from restante.inbox import retries
 from testkit.factories import AgentInbox, pass_time, set_rules
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 BACKOFF = {"base_seconds": 2, "max_seconds": 3}
 

@@ -16,7 +16,7 @@ from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.event_states import LONG_SECONDS
 from tests.restante.snapshot import only_changing, unchanged
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def test_timers_that_are_not_due_change_nothing(

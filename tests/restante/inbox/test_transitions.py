@@ -35,6 +35,8 @@ from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off
 
+pytestmark = pytest.mark.quick
+
 BOOM = Failure("boom", "it broke")
 CLAIM_ID = "the-claim"
 ENDED = FINAL_STATUSES | {Status.QUARANTINED}

@@ -35,6 +35,8 @@ from testkit.waiting import wait_until
 from tests.restante.member_notifications.receiver import URL, Receiver
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 CONSOLE = "https://restante.example.com"
 ONE_QUESTION, ONE_ALERT = "1 question is waiting", "1 new item needs attention"
 

@@ -39,6 +39,8 @@ from restante.models.members import LinkPurpose, LoginMethod, Member, MemberStat
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.storage.transaction import Database
 
+pytestmark = pytest.mark.quick
+
 CHANGES = (reinvite_member, disable_member, enable_member, end_member_sessions)
 
 

@@ -46,6 +46,8 @@ from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 EMAIL = "ops@example.com"
 FROM = AuditContext(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")
 

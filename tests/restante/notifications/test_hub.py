@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import threading
 
+import pytest
+
 from restante.notifications.hub import Hub
 from restante.notifications.notify import InboxSignal
 from testkit.waiting import wait_until
+
+pytestmark = pytest.mark.quick
 
 ME, OTHER = b"m" * 16, b"o" * 16
 P, Q = b"p" * 16, b"q" * 16

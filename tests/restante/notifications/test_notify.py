@@ -13,6 +13,8 @@ from restante.notifications.notify import InboxSignal
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def hub(database: TestDatabase) -> Hub:

@@ -10,7 +10,7 @@ from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_i
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def sweep_result(inbox: AgentInbox, slug: str = "p") -> SweepResult | None:

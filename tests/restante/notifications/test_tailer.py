@@ -17,6 +17,8 @@ from restante.notifications.tailer import (
 )
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 ME, P = b"m" * 16, b"p" * 16
 
 

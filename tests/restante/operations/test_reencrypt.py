@@ -34,6 +34,8 @@ from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, make_tenant
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 OLD, NEW, LOST = (letter * 20 + "-secret-of-tests" for letter in "onl")
 BOTH = [NEW, OLD]
 BY_NAME = {str(sealed): sealed for sealed in ENCRYPTED_COLUMNS}

@@ -12,6 +12,8 @@ from restante.quarantine.selection import select_by_ids
 from restante.storage.numbering import SKIP_SIZE
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 
+pytestmark = pytest.mark.quick
+
 
 def restore(inbox: AgentInbox) -> int:
     done, after = 0, b""

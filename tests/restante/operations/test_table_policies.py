@@ -19,6 +19,8 @@ from testkit.factories import pass_time
 from tests.restante.operations.full_tenant import dump, make_full_tenant
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference" / "data-retention.md"
 COUNTS = select(*(select(func.count()).select_from(t).scalar_subquery() for t in POLICIES))
 

@@ -20,6 +20,8 @@ from restante.permissions.roles import (
 )
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 
+pytestmark = pytest.mark.quick
+
 TENANT = bytes(16)
 READ = ProjectScope("p", ScopeAction.READ)
 

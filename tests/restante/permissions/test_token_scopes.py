@@ -17,6 +17,8 @@ from restante.permissions.scopes import (
 )
 from restante.permissions.token_scopes import InvalidScope, effective_scopes, scopes_for_token
 
+pytestmark = pytest.mark.quick
+
 SLUGS = ("a", "b", "c")
 grants = st.frozensets(
     st.one_of(

@@ -24,6 +24,8 @@ from restante.quarantine.redrive import (
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.quick
+
 
 def test_redrive_keeps_identity_and_resets_attempts(
     inbox: AgentInbox, events_by_state: dict[str, bytes]

@@ -26,6 +26,8 @@ from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
 
+pytestmark = pytest.mark.quick
+
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 
 

@@ -23,6 +23,8 @@ from restante.reporting.search_terms import load_event_values
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def inbox(database: TestDatabase) -> AgentInbox:

@@ -27,6 +27,8 @@ from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
 
+pytestmark = pytest.mark.quick
+
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 
 

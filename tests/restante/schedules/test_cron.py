@@ -15,6 +15,8 @@ from croniter import croniter
 from restante.errors import ValidationFailed
 from restante.schedules.cron import Recurrence, load_zone, parse_recurrence
 
+pytestmark = pytest.mark.quick
+
 NOW = datetime(2031, 1, 1)
 MINUTE = timedelta(minutes=1)
 BERLIN, LORD_HOWE, NEW_YORK = "Europe/Berlin", "Australia/Lord_Howe", "America/New_York"

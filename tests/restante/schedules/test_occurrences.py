@@ -34,6 +34,8 @@ from tests.restante.schedules.helpers import (
 )
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 HOUR = 3600
 IDLE = {"published": 0, "failed": 0, "more": 0}
 

@@ -7,6 +7,8 @@ from sqlalchemy.engine import make_url
 
 from restante.storage.url import parse_database_url
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     "text",

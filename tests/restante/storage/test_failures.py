@@ -13,6 +13,8 @@ from restante.errors import OutcomeUnknown
 from restante.storage.failures import Refusal, classify
 from restante.storage.transaction import commit
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("code", "sqlstate", "refusal"),

@@ -8,6 +8,8 @@ from sqlalchemy.orm import Session
 from restante.errors import Overloaded
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 FULL = (1021, 1026, 1114)
 
 

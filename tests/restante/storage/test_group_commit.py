@@ -18,6 +18,8 @@ from restante.storage.group_commit import (
 )
 from testkit.waiting import wait_until
 
+pytestmark = pytest.mark.quick
+
 TIMEOUT_SECONDS = 20
 
 

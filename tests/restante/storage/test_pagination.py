@@ -16,6 +16,8 @@ from restante.storage.pagination import decode, encode, fetch_page
 from restante.storage.transaction import Database
 from testkit.factories import make_tenant
 
+pytestmark = pytest.mark.quick
+
 OLD, NEW = b"o" * 32, b"n" * 32
 LIST = ("receipts", "c")
 

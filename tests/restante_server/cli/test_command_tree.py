@@ -7,6 +7,8 @@ import pytest
 
 from restante_server.cli.main import main
 
+pytestmark = pytest.mark.quick
+
 COMMANDS = {
     "init": ("--email", "--url", "--tenant"),
     "db upgrade": (),

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blueprints.support.assignments import assign, read
 from tests.blueprints.support.world import verbs
 from tests.restante_server.cli.conftest import Cli
 from tests.support.markers import find_marker
+
+pytestmark = pytest.mark.quick
 
 
 def test_cancel_and_erase_finish_without_a_server(cli: Cli) -> None:

@@ -13,6 +13,8 @@ from restante_server.cli.main import main
 from tests.blueprints.support.world import verbs
 from tests.restante_server.cli.conftest import Cli
 
+pytestmark = pytest.mark.quick
+
 COMMANDS = (
     "tenant create globex",
     "project create --tenant acme shop",

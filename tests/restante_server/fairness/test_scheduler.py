@@ -14,6 +14,8 @@ from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import SHARES, Queue, Scheduler, Ticket
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 
+pytestmark = pytest.mark.quick
+
 NOISY, QUIET = Owner(b"noisy", "agent"), Owner(b"quiet", "agent")
 MIB = 1024 * 1024
 

@@ -17,6 +17,8 @@ from restante_server.jobs.base import (
 )
 from testkit.waiting import wait_until
 
+pytestmark = pytest.mark.quick
+
 
 class CountingJob(Job):
     def __init__(self, *, fails: int = 0, more: int = 0) -> None:

@@ -20,6 +20,8 @@ from testkit.factories import make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 ROWS: dict[str, dict[str, Any]] = {
     "restante_refresh_token": {"token_hash": bytes(32), "family_id": bytes(16)},
     "restante_device_authorization": {

@@ -21,6 +21,8 @@ from testkit.factories import AgentInbox, Tenant
 from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
+
 Subscribe = Callable[[AgentInbox], Stream]
 
 

@@ -228,6 +228,7 @@ def count_sqlite_work(server: Server, inbox: AgentInbox, events: int) -> Counter
 
 @pytest.mark.slow
 @pytest.mark.parametrize("events", [0, 18])
+@pytest.mark.sqlite_only  # Only SQLite counts its instructions.
 def test_work_does_not_grow_with_inboxes_or_stored_events(
     server: Server,
     typical: Installation,
@@ -235,8 +236,6 @@ def test_work_does_not_grow_with_inboxes_or_stored_events(
     events: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    if inbox.database.engine.dialect.name != "sqlite":
-        pytest.skip("Only SQLite counts its instructions.")
     monkeypatch.setattr(alerts, "MAX_INBOXES", 1)  # Alerts look closely at the deepest inboxes.
     server.get_job("clock").stop()  # It checks the times of all agents every ten minutes.
     deepest = typical.team.tenant.agent()

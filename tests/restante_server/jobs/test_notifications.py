@@ -18,6 +18,8 @@ from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 Subscribe = Callable[[AgentInbox], Stream]
 
 

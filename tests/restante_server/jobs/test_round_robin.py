@@ -13,6 +13,8 @@ from testkit.factories import Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 DUE = {"a1": b"a", "a2": b"a", "a3": b"a", "a4": b"a", "b1": b"b", "b2": b"b"}
 
 

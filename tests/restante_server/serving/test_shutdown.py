@@ -17,6 +17,8 @@ from restante_server.serving.worker import (
 )
 from restante_server.streams import EndReason, OpenStreams, Stream
 
+pytestmark = pytest.mark.quick
+
 
 class DrainingWorker:
     """A worker with open streams and a fake clock. Each sleep writes the final frames."""

@@ -14,6 +14,8 @@ from gunicorn.http.unreader import IterUnreader
 from restante_server.serving import sockets
 from restante_server.serving.sockets import BodyTooSlow, DeadlineBody
 
+pytestmark = pytest.mark.quick
+
 
 class Trickle:
     """A body that returns one byte per read and blocks forever on the last byte."""

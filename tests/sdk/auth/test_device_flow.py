@@ -31,6 +31,8 @@ from tests.sdk.auth.fake_oauth_server import (
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_responses import AGENT
 
+pytestmark = pytest.mark.quick
+
 
 class Device:
     def __init__(self, clock: ManualClock, directory: Path) -> None:

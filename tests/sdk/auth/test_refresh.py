@@ -26,6 +26,8 @@ from tests.sdk.auth.fake_oauth_server import (
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_responses import AGENT
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def shared(clock: ManualClock, tmp_path: Path) -> SharedLogin:

@@ -26,6 +26,8 @@ from restante_agent.types import SigningKey
 from tests.sdk.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer
 from tests.vectors import rfc9421 as vectors
 
+pytestmark = pytest.mark.quick
+
 COMPONENT_ORDERS = ('("@method" "@path" "@authority"', '("@method" "@path" "@query" "@authority"')
 
 

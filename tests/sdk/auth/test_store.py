@@ -17,6 +17,8 @@ from restante_agent.errors import LoginBusy
 from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.fake_responses import AGENT
 
+pytestmark = pytest.mark.quick
+
 URL = "https://mail.example"
 OTHER = "agt_0190000000007000800000000000000b"
 TOKENS = StoredTokens(

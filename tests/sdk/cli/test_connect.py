@@ -16,6 +16,8 @@ from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.cli.main import main
 from restante_agent.cli.options import Connection
 
+pytestmark = pytest.mark.quick
+
 URL = "https://inbox.example"
 AUTHOR, REVIEWER = (f"agt_0190000000007000800000000000000{digit}" for digit in "12")
 

@@ -12,6 +12,8 @@ from restante_agent.cli.output import exit_with_error
 from restante_agent.errors import ConfigurationError, InvalidClient, Problem, ValidationFailed
 from restante_agent.listener.processes import check_command
 
+pytestmark = pytest.mark.quick
+
 
 def test_credentials_are_not_blamed_for_a_suspension() -> None:
     connection = Connection("http://localhost", "agt_1", "secret", None, None, as_json=False)

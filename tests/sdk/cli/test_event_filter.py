@@ -70,7 +70,6 @@ def test_filter_reports_an_outage_with_exit_code_69(cli: Cli) -> None:
     assert (process.returncode, row.status, row.last_error) == (69, "pending", None)
 
 
-@pytest.mark.acceptance
 def test_skipped_event_does_not_end_an_outage(cli: Cli, tmp_path: Path) -> None:
     inbox, command = cli.server.inbox, 'test "$RESTANTE_EVENT_TYPE" = wanted'
     inbox.publish(type="wanted")

@@ -205,7 +205,6 @@ def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
     assert event["producer"]["signed"] is True
 
 
-@pytest.mark.acceptance
 def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     skip_if_unavailable(Nginx.program)
     authority, port = trustme.CA(), free_port()

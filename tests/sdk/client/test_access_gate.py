@@ -195,7 +195,6 @@ def test_wake_without_headers_exits_with_the_remedy(account: Account, tmp_path: 
     assert (done.returncode, VARIABLE in done.stderr) == (3, True)
 
 
-@pytest.mark.acceptance
 def test_relay_and_publish_pass_the_gate_with_titles(
     account: Account, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

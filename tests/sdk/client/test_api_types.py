@@ -15,6 +15,8 @@ from restante_agent.types import ClaimedEvent, InboxUpdated, Ready, UnknownFrame
 from restante_agent.types.decoding import decode
 from restante_agent.types.stream import parse_frame
 
+pytestmark = pytest.mark.quick
+
 EVENT = {
     "event_id": "evt_1",
     "project": "demo",

@@ -23,6 +23,8 @@ from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken
 
+pytestmark = pytest.mark.quick
+
 EVENT = f"evt_{1:032x}"
 PENDING = {"event_id": EVENT, "status": "pending"}
 HELD = "held"

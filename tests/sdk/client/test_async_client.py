@@ -16,6 +16,8 @@ from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, problem
 from tests.sdk.fake_server import FakeServer, transport_for
 
+pytestmark = pytest.mark.quick
+
 
 def make_async_client(inbox: FakeInbox, clock: ManualClock) -> AsyncClient:
     return AsyncClient(

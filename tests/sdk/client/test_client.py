@@ -24,6 +24,8 @@ from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, Reply, problem
 from tests.sdk.fake_server import ConnectionBroken
 
+pytestmark = pytest.mark.quick
+
 
 def fail_first(inbox: FakeInbox, ending: str, *replies: Reply | type[ConnectionBroken]) -> None:
     """Make the first requests to a path fail with these replies, without any effect."""

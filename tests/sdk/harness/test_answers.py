@@ -11,7 +11,10 @@ from tests.support.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
 from tests.support.prompt_texts import READABLE, disguise
 from tests.support.scripted_model import UNAVAILABLE, Blocks, Reply
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
+    pytest.mark.timeout(240, func_only=True),
+]
 both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])
 FINDING = "prices.py line 1 divides by zero, so every order fails"
 CLOSING = "The review above stands."

@@ -27,7 +27,10 @@ from tests.sdk.harness.workstation import Workstation, list_descendants, open_wo
 from tests.sdk.real_server import PROJECT, Server
 from tests.support.scripted_model import ToolCall
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
+    pytest.mark.timeout(240, func_only=True),
+]
 
 EMAIL = "approver@example.com"
 
@@ -188,9 +191,7 @@ def test_other_events_run_during_a_wait_and_stopping_cancels_the_question(
     assert station.client.receipts.get(event_id).status == "pending"
 
 
-@pytest.mark.parametrize(
-    "is_answered_meanwhile", [pytest.param(False, marks=pytest.mark.acceptance), True]
-)
+@pytest.mark.parametrize("is_answered_meanwhile", [False, True])
 def test_retry_with_the_same_call_takes_over_the_question(
     station: Workstation, questions: Questions, *, is_answered_meanwhile: bool
 ) -> None:
@@ -206,9 +207,7 @@ def test_retry_with_the_same_call_takes_over_the_question(
     assert (questions.read_calls(), questions.list_ids()) == (["one"], {question.event_id})
 
 
-@pytest.mark.parametrize(
-    "is_answered_meanwhile", [pytest.param(False, marks=pytest.mark.acceptance), True]
-)
+@pytest.mark.parametrize("is_answered_meanwhile", [False, True])
 def test_retry_with_another_call_replaces_the_question(
     station: Workstation, questions: Questions, *, is_answered_meanwhile: bool
 ) -> None:
@@ -222,7 +221,6 @@ def test_retry_with_another_call_replaces_the_question(
     assert questions.read_calls() == []
 
 
-@pytest.mark.acceptance
 def test_retry_without_a_call_cancels_the_question(
     station: Workstation, questions: Questions
 ) -> None:
@@ -257,7 +255,6 @@ def test_two_runs_that_wait_for_one_question_allow_one_call(
     assert (allow.call_count, deny.call_count) == (1, 1)
 
 
-@pytest.mark.acceptance
 def test_accept_after_a_cancellation_runs_nothing(
     station: Workstation, questions: Questions
 ) -> None:
@@ -308,7 +305,6 @@ def test_accept_after_a_lost_lease_is_left_for_the_retry(
         assert allow.call_count == calls
 
 
-@pytest.mark.acceptance
 def test_question_outlasts_a_suspend(station: Workstation, questions: Questions) -> None:
     station.model.respond = lambda *_: "Done." if questions.read_calls() else append("one")
     listener, event_id = questions.listen("--lease=10"), station.publish()
@@ -327,7 +323,6 @@ def test_question_outlasts_a_suspend(station: Workstation, questions: Questions)
     assert station.latest_request.count("Hello.") == 1
 
 
-@pytest.mark.acceptance
 def test_outage_names_a_full_question_inbox(station: Workstation, questions: Questions) -> None:
     questions.server.administer("PATCH", f"agents/{questions.inbox.agent_id}", max_pending=1)
     station.call_tools(append("one"))
@@ -372,7 +367,6 @@ def test_unusable_inbox_is_an_error_before_any_claim(
     assert "Asking a person needs the publish scope" in read_error()
 
 
-@pytest.mark.acceptance
 def test_wait_outlasts_the_timeout_and_a_server_restart(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with open_workstation(server, tmp_path / "home") as station:
@@ -390,7 +384,6 @@ def test_wait_outlasts_the_timeout_and_a_server_restart(tmp_path: Path) -> None:
         assert questions.read_calls() == ["one"]
 
 
-@pytest.mark.acceptance
 def test_mcp_call_runs_only_after_approval(station: Workstation, questions: Questions) -> None:
     station.call_tools(("mcp__local__close", {}), ("mcp__local__delete", {"path": "/a"}))
     option = write_servers(station, local=LOCAL)
@@ -401,7 +394,6 @@ def test_mcp_call_runs_only_after_approval(station: Workstation, questions: Ques
     assert ["RAN" in output for output in station.wait(event_id).result] == [True, False]
 
 
-@pytest.mark.acceptance
 def test_bare_option_asks_the_logins_member(station: Workstation, questions: Questions) -> None:
     machine = Machine(questions.server, station.home)
     login = machine.start("--agent", station.agent.client_id)

@@ -18,7 +18,10 @@ from tests.blueprints.console.support.html import parse
 from tests.sdk.harness.test_approvals import Questions
 from tests.sdk.harness.workstation import Workstation
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600, func_only=True)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
+    pytest.mark.timeout(600, func_only=True),
+]
 
 CHECK = "def delete(user):\n    # Only admins may do this.\n    require_admin(user)\n"
 LARGE = "".join(f"line {number}\n" for number in range(60_000))

@@ -88,7 +88,6 @@ def test_claude_code_tools_can_only_read_the_folder(station: Workstation) -> Non
     assert not (station.folder / "new").exists()
 
 
-@pytest.mark.acceptance
 def test_local_options_can_allow_a_command_but_load_no_instructions(station: Workstation) -> None:
     station.write("other/CLAUDE.md", PRIVATE_MARKER)
     station.call_tools(("Bash", {"command": "touch new"}), ("Bash", {"command": "mkdir denied"}))

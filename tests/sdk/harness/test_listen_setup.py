@@ -16,6 +16,8 @@ from restante_agent.cli.main import main
 from restante_agent.harnesses.codex import parse_reset_time
 from restante_agent.listener.record_store import KEEP_SECONDS, RecordStore
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("options", "version", "message"),

@@ -26,7 +26,10 @@ from tests.sdk.harness.workstation import Workstation, list_descendants
 from tests.support.mcp_clients.launch import PRIVATE_MARKER
 from tests.support.scripted_model import Json, ProviderError, Reply, ToolCall
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
+    pytest.mark.timeout(240, func_only=True),
+]
 
 LOCAL = {"command": sys.executable, "args": [tracker_server.__file__], "env": {"KEY": "${OWN}"}}
 REFUSED = ProviderError(400, "invalid_request_error", "Refused.")
@@ -141,7 +144,6 @@ def test_server_is_denied_by_its_written_name(station: Workstation, listener: Li
         listener.handle()
 
 
-@pytest.mark.acceptance
 @both_harnesses
 def test_own_rules_win_over_an_allowed_server(
     station: Workstation, listener: Listener, harness: str
@@ -159,7 +161,6 @@ def test_own_rules_win_over_an_allowed_server(
     assert listener.run.denied_tools == ("mcp__local__close", "mcp__local__delete")
 
 
-@pytest.mark.acceptance
 @both_harnesses
 def test_unconnected_server_is_an_outage_without_a_model_call(
     station: Workstation,
@@ -189,7 +190,6 @@ def test_unconnected_server_is_an_outage_without_a_model_call(
     assert "Cannot find the `command`" in caplog.text
 
 
-@pytest.mark.acceptance
 @both_harnesses
 def test_folder_instructions_are_only_text_and_cannot_be_changed(
     station: Workstation, listener: Listener, harness: str
@@ -239,7 +239,6 @@ def test_folder_instructions_are_only_text_and_cannot_be_changed(
     assert not (station.home / "ran").exists()
 
 
-@pytest.mark.acceptance
 def test_codex_cannot_replace_an_import_by_moving_its_folder(
     station: Workstation, listener: Listener
 ) -> None:
@@ -264,7 +263,6 @@ def test_linked_instructions_are_refused_if_codex_could_replace_the_link(
         link.unlink()
 
 
-@pytest.mark.acceptance
 @pytest.mark.parametrize(
     ("source", "name"), [("managed", "ran"), ("user", "ran"), ("user", "${UNSET:-ran}")]
 )
@@ -305,7 +303,6 @@ def test_report_has_only_this_runs_share_even_after_a_failure(
     assert (second.cost_usd or 0) == pytest.approx((first.cost_usd or 0) / 2)
 
 
-@pytest.mark.acceptance
 @both_harnesses
 def test_usage_is_reported_during_the_run(
     station: Workstation, listener: Listener, harness: str

@@ -31,7 +31,7 @@ from tests.support.scripted_model import (
 )
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
     pytest.mark.timeout(240, func_only=True),
     pytest.mark.parametrize("harness", ["claude", "codex"]),
 ]
@@ -78,7 +78,7 @@ def test_outages_keep_the_conversation_and_do_not_fill_it(
     assert station.latest_request.count("SECOND") == 1
 
 
-@pytest.mark.acceptance
+@pytest.mark.slow
 def test_retry_repeats_an_event_that_was_not_saved(station: Workstation, handle: Handle) -> None:
     handle("Done.", "FIRST")
     with pytest.raises(Outage):
@@ -111,7 +111,7 @@ def test_local_problems_are_outages(station: Workstation, handle: Handle) -> Non
     assert "FIRST" in station.latest_request
 
 
-@pytest.mark.acceptance
+@pytest.mark.slow
 def test_account_errors_with_status_400_are_outages(handle: Handle) -> None:
     for text in (
         "Your credit balance is too low",
@@ -122,7 +122,7 @@ def test_account_errors_with_status_400_are_outages(handle: Handle) -> None:
             handle(ProviderError(400, "invalid_request_error", text))
 
 
-@pytest.mark.acceptance
+@pytest.mark.slow
 def test_broken_responses_are_outages(station: Workstation, handle: Handle) -> None:
     handle("Done.", "FIRST")
     stream = station.model.anthropic_events({"messages": [], "model": "scripted"})
@@ -150,7 +150,7 @@ def test_rejected_content_fails_the_event(handle: Handle) -> None:
         handle(TOO_LONG, "@" * 200_000)
 
 
-@pytest.mark.acceptance
+@pytest.mark.slow
 def test_sender_does_not_see_the_providers_error(station: Workstation, handle: Handle) -> None:
     with pytest.raises(AttemptFailed, match="console shows why") as caught:
         handle(ProviderError(400, "invalid_request_error", f"{PROVIDER_KEY} {station.home}"))

@@ -21,7 +21,7 @@ from tests.support.mcp_clients import interactive, launch
 from tests.support.scripted_model import END_TURN, Script, scripted_model
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
     pytest.mark.timeout(180, func_only=True),
     pytest.mark.skipif(not Path("/proc/self").exists(), reason="These tests need Linux's /proc."),
 ]

@@ -132,7 +132,6 @@ def test_retry_repeats_only_the_command(station: Workstation, questions: Questio
     assert "Bad [hidden] from-keychain" in listener.tail(100)
 
 
-@pytest.mark.acceptance
 def test_lost_ack_does_not_repeat_the_command(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with open_workstation(server, tmp_path / "home") as station:
@@ -166,7 +165,6 @@ def test_dropping_an_undelivered_result_is_logged(
     assert f"status=cancelled event_id={event.event_id}" in caplog.text
 
 
-@pytest.mark.acceptance
 def test_outage_uses_no_attempt_and_a_skipped_event_is_not_posted(station: Workstation) -> None:
     listen(station, "--only-if=grep -q Hello", f"--on-result=mkdir down && exit 69; {POST}")
     assert station.ask("Other").result == {"skipped": True}
@@ -174,7 +172,6 @@ def test_outage_uses_no_attempt_and_a_skipped_event_is_not_posted(station: Works
     assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
 
 
-@pytest.mark.acceptance
 def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
     station: Workstation, questions: Questions
 ) -> None:
@@ -282,7 +279,7 @@ def test_result_of_a_lost_lease_is_posted_only_by_the_retry(station: Workstation
     assert model.call_count == 2
 
 
-@pytest.mark.acceptance
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_only_the_command_has_the_tokens(
     station: Workstation, questions: Questions, harness: str

@@ -27,7 +27,10 @@ from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import interactive, launch
 from tests.support.scripted_model import END_TURN, Script, ScriptedModel, ToolCall, scripted_model
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300, func_only=True)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),
+    pytest.mark.timeout(300, func_only=True),
+]
 
 EXAMPLE = ROOT / "examples/review"
 PULL_REQUEST = json.loads((EXAMPLE / "pull_request.json").read_text())

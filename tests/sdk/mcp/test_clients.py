@@ -21,7 +21,10 @@ from tests.support.prompt_texts import READABLE, disguise
 from tests.support.scripted_model import Script, ToolCall, scripted_model
 
 # Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120, func_only=True)]
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats a session for each real MCP client"),
+    pytest.mark.timeout(120, func_only=True),
+]
 
 Start = Callable[[launch.Session], Process]
 CODING_AGENTS = [launch.claude_code, launch.codex]

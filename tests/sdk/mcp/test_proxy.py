@@ -30,7 +30,7 @@ from tests.blueprints.support.mcp import CURRENT, MAX_TOOL_LIST_BYTES, VERSIONS,
 from tests.blueprints.support.world import Caller, World, verbs
 
 __all__ = ["alice", "settings", "world"]  # fixtures
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.quick, pytest.mark.anyio]
 
 HOUR = 3600
 OPTIONS = stdio.ProxyOptions((), None, lease_seconds=HOUR, idle_seconds=HOUR, max_held=10)

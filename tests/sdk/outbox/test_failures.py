@@ -20,6 +20,8 @@ from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drai
 from tests.sdk.outbox.test_commands import relay_until_empty, run
 from tests.sdk.real_server import Account
 
+pytestmark = pytest.mark.quick
+
 INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES "
 
 

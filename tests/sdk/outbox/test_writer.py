@@ -27,6 +27,8 @@ from restante_agent.outbox import enqueue, enqueue_async
 from testkit.postgres import PostgresServer
 from tests.sdk.outbox.conftest import Outbox
 
+pytestmark = pytest.mark.quick
+
 TEXT = '{"payload": {"b": 1.0, "a": "100% :name ? 😀", "n": 123456789012345678901234567890}}'
 
 DJANGO_PROGRAM = """

@@ -20,6 +20,8 @@ from restante_agent.service.plan import CheckFailure, Listener
 from restante_agent.service.systemd import SystemdService
 from tests.sdk.service.conftest import AWKWARD, print_listener, run_service
 
+pytestmark = pytest.mark.quick
+
 LISTEN = ("listen", "--exec", "cat")
 SECRET = "hunter2-hunter2-hunter2-hunter2-hunter2"
 

@@ -136,7 +136,6 @@ def test_remedy_for_a_secret_in_the_shell_works(real_server: Server) -> None:
         assert wait_for_result(agent, event_id) == "it's #1 $HOME"
 
 
-@pytest.mark.acceptance
 def test_service_keeps_its_agent_and_picks_up_a_new_login(real_server: Server, home: Path) -> None:
     agent = real_server.agent()
     log_in_home(real_server, home, agent.client_id)
@@ -152,7 +151,7 @@ def test_service_keeps_its_agent_and_picks_up_a_new_login(real_server: Server, h
         assert wait_for_result(agent, event_id) == "done"
 
 
-@pytest.mark.acceptance
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 def test_harness_reaches_the_shells_provider(
     real_server: Server, home: Path, harness: Path
 ) -> None:

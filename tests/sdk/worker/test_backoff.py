@@ -14,6 +14,8 @@ from restante_agent.types import Claim, Reconnect
 from restante_agent.types.decoding import decode
 from restante_agent.worker.backoff import PollSchedule, ReconnectBackoff
 
+pytestmark = pytest.mark.quick
+
 
 def make_claim(events: int = 0, **members: object) -> Claim:
     event = {"event_id": "evt_1", "project": "p", "type": "t", "status": "claimed"}

@@ -121,7 +121,6 @@ def test_worker_finds_events_by_polling(
             assert sender.wait_for_result(event_id, timeout=60) == "done", name
 
 
-@pytest.mark.acceptance
 @pytest.mark.parametrize("sdk", ["python"])
 def test_worker_warns_of_a_proxy_that_closes_idle_streams(
     accounts: dict[str, Account], tmp_path: Path, caplog: pytest.LogCaptureFixture

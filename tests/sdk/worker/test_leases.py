@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from restante_agent.types import StopReason
 from restante_agent.worker.state import LeaseTable
 from tests.sdk.agents import make_delivery
+
+pytestmark = pytest.mark.quick
 
 
 @given(st.floats(1.0, 43_200.0), st.integers(0, 2**32))

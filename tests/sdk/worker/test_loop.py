@@ -21,6 +21,8 @@ from tests.sdk.agents import (
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.usefixtures("polls_are_rare")
 def test_idle_agent_handles_a_published_event(server: FakeServer, tmp_path: Path) -> None:

@@ -58,6 +58,8 @@ from restante_agent.worker.loop import Worker, WorkerConfig
 from restante_agent.worker.state import Outcome, WorkerState
 from tests.sdk.agents import make_delivery
 
+pytestmark = pytest.mark.quick
+
 TURN = Turn(ack=Ack({"n": 1}), memory=(MemoryWrite("p", "k", 1),))
 
 

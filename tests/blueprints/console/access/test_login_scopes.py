@@ -22,6 +22,8 @@ from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
 from tests.blueprints.support.world import Caller, World, verbs
 
+pytestmark = pytest.mark.quick
+
 DEVICE_CODE = "urn:ietf:params:oauth:grant-type:device_code"
 CLAIM = "agent:main:claim"
 

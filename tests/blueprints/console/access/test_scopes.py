@@ -10,6 +10,8 @@ from tests.blueprints.console.support.html_checks import check_markup, check_sty
 from tests.blueprints.console.support.members import PREVIEW, ScopeSetup
 from tests.blueprints.support.world import World, verbs
 
+pytestmark = pytest.mark.quick
+
 GRANTED = {"class": "panel granted"}
 
 

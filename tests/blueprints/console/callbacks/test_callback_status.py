@@ -11,6 +11,8 @@ from tests.blueprints.console.support.callbacks import CallbackSetup, make_callb
 from tests.blueprints.support.callbacks import registered
 from tests.blueprints.support.world import World, verbs
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def setup(world: World) -> CallbackSetup:

@@ -7,6 +7,8 @@ import pytest
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 
 def follow_link(browser: Browser, text: str) -> None:
     browser.get(next(a for a in browser.page.all("a") if a.text == text).attributes["href"])

@@ -9,6 +9,8 @@ from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
+pytestmark = pytest.mark.quick
+
 ACTIONS = ("pause", "resume", "disable", "enable")
 
 

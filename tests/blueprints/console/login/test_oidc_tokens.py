@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from joserfc import jws
+from joserfc.errors import SecurityWarning
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
 from restante.audit.listing import list_entries
@@ -23,6 +24,8 @@ from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pyt
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
 from tests.blueprints.support.world import World
+
+pytestmark = pytest.mark.quick
 
 # ruff: noqa: F811 - fixtures are arguments
 
@@ -190,7 +193,8 @@ def test_forged_or_malformed_tokens_are_rejected(
 
 def test_unsuitable_signing_keys_are_rejected(visitor: Visitor, provider: RogueProvider) -> None:
     good = provider.jwk(provider.key, provider.kid)
-    short = RSAKey.generate_key(1024)
+    with pytest.warns(SecurityWarning):
+        short = RSAKey.generate_key(1024)
     for keys in (
         [],
         [{**good, "use": "enc"}],

@@ -16,6 +16,8 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 
 def is_cookie_valid(browser: Browser, cookie: str) -> bool:
     """Return whether a copy of the cookie still opens a page."""

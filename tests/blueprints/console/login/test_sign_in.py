@@ -14,6 +14,8 @@ from tests.blueprints.conftest import (
 )
 from tests.blueprints.support.world import World
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def link(world: World) -> str:  # noqa: F811 - the fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from sqlalchemy import delete, update
 
 from restante.models.inbox import Inbox, InboxEvent
@@ -9,6 +10,8 @@ from restante.models.members import Role
 from restante.notifications.presence import write_presence
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.quick
 
 DISMISS = "/overview/checklist/dismiss"
 

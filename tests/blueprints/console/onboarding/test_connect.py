@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.notifications.presence import write_presence
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.quick
 
 
 def test_secret_is_created_once_and_shown_once(world: World, admin: Browser, alice: Caller) -> None:

@@ -12,6 +12,8 @@ from restante_server.cli.demo import make_demo
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import World
 
+pytestmark = pytest.mark.quick
+
 ACTION = "/overview/sample-data"
 
 

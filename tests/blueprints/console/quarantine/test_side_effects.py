@@ -10,6 +10,8 @@ from tests.blueprints.console.inboxes.test_stack_traces import fail_next
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 TEXTS = {"unknown": "may have taken effect", "failed": "part of the work", "none": "had no effect"}
 
 

@@ -14,6 +14,8 @@ from tests.blueprints.support.administration import audited, change, faults
 from tests.blueprints.support.mcp import send
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 NEW = "/questions/inboxes/new"
 
 

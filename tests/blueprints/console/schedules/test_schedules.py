@@ -22,6 +22,8 @@ from tests.blueprints.console.support.publishing import make_schedule, publish_d
 from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 NEW = "/schedules/new"
 FORM = {
     "recipient": "alice",

@@ -14,6 +14,8 @@ from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.sources import SECRET
 from tests.blueprints.support.world import Caller, World
 
+pytestmark = pytest.mark.quick
+
 PASTED = "pasted-from-the-provider"
 
 

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blueprints.support.mcp_model import Model
+
+pytestmark = pytest.mark.quick
 
 
 def test_put_get_list_and_delete(model: Model) -> None:

@@ -12,6 +12,8 @@ from restante.storage.group_commit import GroupCommitter
 from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, verbs
 
+pytestmark = pytest.mark.quick
+
 NOTE = {"payload": {"type": "t"}, "to": ["bob"]}
 
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.blueprints.support.mcp_model import HOSTILE, Model
 from tests.blueprints.support.world import Caller
+
+pytestmark = pytest.mark.quick
 
 
 def test_list_post_and_read(model: Model, bob: Caller) -> None:

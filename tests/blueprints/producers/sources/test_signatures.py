@@ -18,7 +18,7 @@ from tests.blueprints.support.sources import (
 )
 from tests.blueprints.support.world import Caller, World, unknown_id
 
-pytestmark = pytest.mark.usefixtures("alice")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
 BODY = build_body()
 INVALID = (401, "webhook-signature-invalid")
 HOSTILE_VALUES = (

@@ -24,6 +24,8 @@ from restante.auth.signatures.verify import DIGEST_ALGORITHMS, check_digest
 from restante.models.auth import Algorithm
 from tests.vectors import rfc9421 as vectors
 
+pytestmark = pytest.mark.quick
+
 SIGNATURES = [
     v
     for v in vectors.DATA["rfc9421_signature_vectors"]

@@ -17,7 +17,7 @@ from restante.storage.clock import database_now
 from testkit.factories import PAYLOAD, AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def test_ack_completes_the_event(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:

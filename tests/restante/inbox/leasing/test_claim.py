@@ -19,7 +19,7 @@ from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time, set_ru
 from tests.restante.snapshot import only_changing, unchanged
 from tests.support.databases import TestDatabase
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def test_claim_leases_the_event(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from testkit.factories import AgentInbox, pass_time
 from tests.restante.snapshot import unchanged
+
+pytestmark = pytest.mark.quick
 
 CLAIM_ID = "n" * 16
 

@@ -18,6 +18,8 @@ from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import unchanged
 from tests.support.groups import exchange_request, run_group
 
+pytestmark = pytest.mark.quick
+
 CLAIM_ID = "0123456789abcdef"
 
 

@@ -7,6 +7,8 @@ from restante.lifecycle import State
 from testkit.factories import PAYLOAD, AgentInbox, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.quick
+
 
 def test_reject_quarantines_immediately(
     inbox: AgentInbox, events_by_state: dict[str, bytes]

@@ -11,7 +11,7 @@ from restante.models.inbox import EventContent
 from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 
 def test_renew_changes_only_the_lease_expiry(

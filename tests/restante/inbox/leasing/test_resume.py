@@ -25,7 +25,7 @@ from tests.restante.snapshot import unchanged
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
-pytestmark = pytest.mark.usefixtures("stopped_clock")
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 
 FIRST, SECOND, HOUR = "first-claim", "second-claim", 3600
 

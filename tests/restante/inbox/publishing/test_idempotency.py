@@ -17,6 +17,8 @@ from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
 
+pytestmark = pytest.mark.quick
+
 HASHED = request_hash("POST", "/api/v1/events", b"{}")
 
 

@@ -31,13 +31,15 @@ from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.quick
 
-@pytest.fixture(params=["READ COMMITTED", "REPEATABLE READ"])
+
+@pytest.fixture(
+    params=["READ COMMITTED", pytest.param("REPEATABLE READ", marks=pytest.mark.servers_only)]
+)
 def engine(database: TestDatabase, request: pytest.FixtureRequest) -> Iterator[Engine]:
     """A plain SQLAlchemy engine without Restante's configuration."""
     if database.kind == "sqlite":
-        if request.param == "REPEATABLE READ":
-            pytest.skip("SQLite does not support the REPEATABLE READ isolation level.")
         app_engine = create_engine(database.url)
     else:
         url = make_url(database.url).set(drivername="mysql+pymysql")
@@ -73,12 +75,9 @@ def test_application_changes_and_events_are_atomic(engine: Engine, inbox: AgentI
     assert bodies[0]["producer"]["signed"] is False
 
 
+@pytest.mark.servers_only
 def test_publish_sees_commits_made_after_its_snapshot(engine: Engine, inbox: AgentInbox) -> None:
     """Sequence numbers, ordering keys and superseding use the current state."""
-    if inbox.database.kind == "sqlite":
-        pytest.skip(
-            "SQLite allows only one writer at a time, so a concurrent commit is impossible."
-        )
     old = inbox.publish(supersedes_key="s", ordering_key="k")
     with Session(engine) as session:
         producer_of(session, inbox.tenant.service.public_id)  # This starts the snapshot.

@@ -19,6 +19,8 @@ from restante.storage.clock import database_now
 from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.quick
+
 
 def test_sequence_numbers_are_consecutive_in_request_order(inbox: AgentInbox) -> None:
     first = inbox.publish_many(inbox.publication(type=f"t{i}") for i in range(3))

@@ -35,6 +35,8 @@ from tests.restante.reporting.test_inbox_list import member
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def inbox(database: TestDatabase) -> AgentInbox:

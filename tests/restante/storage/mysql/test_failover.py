@@ -25,6 +25,8 @@ from restante_server import extensions
 from restante_server.config import load_settings
 from testkit.serving import SECRET_KEY
 
+pytestmark = pytest.mark.quick
+
 HOSTS = [("a", 1), ("b", 2), ("c", 3)]
 LEADS = ("ONLINE", "PRIMARY", 0, 1)
 FOLLOWS = ("ONLINE", "SECONDARY", 1, 1)

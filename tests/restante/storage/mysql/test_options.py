@@ -13,6 +13,8 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql.tls import TlsMode
 from restante.storage.url import check_database_url, parse_database_url
 
+pytestmark = pytest.mark.quick
+
 MODES = {
     "reconnect=true&encoding=utf8&serverTimezone=UTC": None,
     "ssl-mode=REQUIRED": TlsMode.REQUIRED,
