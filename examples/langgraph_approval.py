@@ -48,14 +48,18 @@ def read_decision(answer):
 
 def handle(delivery):
     config = {"configurable": {"thread_id": delivery.event_id}}
-    inputs = None if graph.get_state(config).values else {"refund": delivery.payload}
-    pauses = graph.invoke(inputs, config, durability="sync").get("__interrupt__")
-    if pauses and (answer := delivery.answer) and answer.question == pauses[0].value:
-        resume = Command(resume={pauses[0].id: read_decision(answer)})
+    state, answer = graph.get_state(config), delivery.answer
+    pauses = state.interrupts
+    if not pauses or any(task.error for task in state.tasks):  # A failed node keeps its answer.
+        inputs = None if state.values else {"refund": delivery.payload}
+        pauses = graph.invoke(inputs, config, durability="sync").get("__interrupt__", [])
+    asked_id = answer and answer.question and answer.question.get("interrupt_id")
+    if asked_id in [pause.id for pause in pauses]:
+        resume = Command(resume={asked_id: read_decision(answer)})
         pauses = graph.invoke(resume, config, durability="sync").get("__interrupt__")
     if pauses:
         print("Waiting for approval.")
-        return Ask("approvals", pauses[0].value)
+        return Ask("approvals", {**pauses[0].value, "interrupt_id": pauses[0].id})
     return None
 
 

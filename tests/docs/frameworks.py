@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
+import subprocess
 from dataclasses import replace
 from pathlib import Path
 
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT, Block
+from tests.sdk.fake_responses import AGENT, SECRET
 from tests.support.mcp_clients import launch
 
 
@@ -47,3 +51,17 @@ def _assert_locked(requirements: list[str]) -> None:
     known = {"./sdk/python", *locked}
     known |= {re.sub(r"\[.*", "", requirement) for requirement in locked}
     assert set(requirements) <= known, f"Add {set(requirements) - known} to requirements.in."
+
+
+def run_with_frameworks(module: str, folder: Path) -> list[str]:
+    """Run a program of `tests/support/mcp_clients` without a server, and return its output lines."""
+    python = skip_if_unavailable(launch.install_frameworks)
+    variables = {
+        "PYTHONPATH": os.pathsep.join([str(ROOT / "sdk/python"), str(ROOT)]),
+        "RESTANTE_URL": "http://127.0.0.1:9",
+        "RESTANTE_CLIENT_ID": AGENT,
+        "RESTANTE_CLIENT_SECRET": SECRET,
+        "RESTANTE_STATE_DIR": str(folder / "state"),
+    }
+    command = [python, "-P", launch.HERE / f"{module}.py"]
+    return subprocess.check_output(command, env=variables, cwd=folder, text=True).splitlines()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -16,6 +17,7 @@ from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.world import verbs
 from tests.browser.seeded_server import TENANT, seeded_server
+from tests.docs.frameworks import run_with_frameworks
 from tests.docs.pages import ROOT
 from tests.support.mcp_clients import launch
 
@@ -75,3 +77,10 @@ def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> Non
             "Not refunded: decline.",
             "Not refunded: unanswered.",
         ]
+
+
+def test_each_interrupt_gets_its_own_answer(tmp_path: Path) -> None:
+    (tmp_path / "instance").mkdir()
+    answers = json.loads(run_with_frameworks("approval_graphs", tmp_path)[-1])
+    equal_questions = ("sequence", "one node", "parallel", "subgraph")
+    assert answers == {"draft": [[1]]} | {name: [[1], [2]] for name in equal_questions}

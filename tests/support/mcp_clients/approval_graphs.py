@@ -1,0 +1,80 @@
+"""Run the approval example's handler with other graphs, and print the answer that each step gets."""
+
+# ruff: noqa: T201 - the test reads the output
+
+import json
+from collections import Counter, defaultdict
+from contextlib import suppress
+from types import SimpleNamespace
+
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.graph import START, StateGraph
+from langgraph.types import interrupt
+
+from examples import langgraph_approval as example
+
+runs = Counter()
+answers = defaultdict(set)
+
+
+def ask_first(_):
+    answers["first"].add(interrupt({"text": "Go on?"})["value"])
+
+
+def ask_second(_):
+    answers["second"].add(interrupt({"text": "Go on?"})["value"])
+
+
+def fail_once(_):
+    runs["failure"] += 1
+    if runs["failure"] == 1:
+        raise TimeoutError
+
+
+def ask_twice(state):
+    ask_first(state)
+    fail_once(state)
+    ask_second(state)
+
+
+def ask_about_draft(_):
+    runs["draft"] += 1
+    answers["draft"].add(interrupt({"text": "Send?", "proposal": runs["draft"]})["value"])
+
+
+def build(*branches):
+    builder = StateGraph(example.State)
+    for nodes in branches:
+        builder.add_sequence(nodes).add_edge(START, nodes[0].__name__)
+    return builder
+
+
+def answer_questions(builder):
+    """Answer each question with its number, and return the numbers that each step has received."""
+    runs.clear()
+    answers.clear()
+    example.graph = builder.compile(checkpointer=InMemorySaver())
+    delivery = SimpleNamespace(event_id="evt_1", payload={}, answer=None)
+    for _ in range(8):
+        with suppress(TimeoutError):
+            example.handle(delivery)  # The worker crashes before it sends this outcome.
+            if (ask := example.handle(delivery)) is None:
+                return sorted(map(sorted, answers.values()))
+            runs["question"] += 1
+            delivery.answer = SimpleNamespace(
+                question=ask.question.payload,
+                result={"decision": "edit", "value": runs["question"]},
+                answered_by=SimpleNamespace(email="ann@example.com"),
+            )
+    return None
+
+
+subgraph = build([ask_first, fail_once, ask_second]).compile()
+GRAPHS = {
+    "sequence": build([ask_first, fail_once, ask_second]),
+    "one node": build([ask_twice]),
+    "parallel": build([ask_first, fail_once], [ask_second]),
+    "subgraph": build().add_node("inner", subgraph).add_edge(START, "inner"),
+    "draft": build([ask_about_draft]),
+}
+print(json.dumps({name: answer_questions(builder) for name, builder in GRAPHS.items()}))
