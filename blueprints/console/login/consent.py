@@ -8,6 +8,7 @@ that is approved is always the one that was shown.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from hashlib import sha256
 from urllib.parse import parse_qsl, urlencode
 
 from flask import Blueprint, redirect, render_template, request, url_for
@@ -89,22 +90,39 @@ def authorize() -> ResponseReturnValue:
         raise InvalidAuthorizationRequest(
             f"The query string is longer than {MAX_QUERY_LENGTH:,} characters."
         )
-    sign_in = app_state().database.run(_find_sign_in_url)
+    resume_url = url_for(".resume", request=_hash_query(query))
+    sign_in = app_state().database.run(lambda session: _find_sign_in_url(session, resume_url))
     if sign_in is None:
         return _start()
     response = redirect(sign_in, 303)
-    cookies.set_cookie(
-        response, cookies.AUTHORIZATION_COOKIE, query, max_age=responses.NEXT_COOKIE_LIFETIME
-    )
+    _save_waiting_queries(response, [*_read_waiting_queries().values(), query])
     return response
 
 
-def _find_sign_in_url(session: Session) -> str | None:
+def _hash_query(query: str) -> str:
+    return sha256(query.encode()).hexdigest()[:32]
+
+
+def _read_waiting_queries() -> dict[str, str]:
+    """Return the requests that wait for a sign-in in any of the browser's tabs, by their hashes."""
+    cookie = cookies.read_cookie(cookies.AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
+    return {_hash_query(query): query for query in cookie.split("|")} if cookie else {}
+
+
+def _save_waiting_queries(response: Response, queries: list[str]) -> None:
+    """Keep as many of the newest requests as fit into the cookie."""
+    while len(value := "|".join(queries)) > MAX_QUERY_LENGTH:
+        queries = queries[1:]
+    cookies.set_cookie(
+        response, cookies.AUTHORIZATION_COOKIE, value, max_age=responses.NEXT_COOKIE_LIFETIME
+    )
+
+
+def _find_sign_in_url(session: Session, resume_url: str) -> str | None:
     """Return where the visitor must authenticate first, or None. Reject a hopeless request early."""
     if not login_clients.find_document_host(_get_single(request.args, "client_id")):
         _require_client(session, request.args)
     token = cookies.read_cookie(cookies.SESSION_COOKIE)
-    resume_url = url_for("console.consent.resume")
     login = None if token is None else resume_session(session, token, extend=False)
     if login is None:
         return responses.sign_in_url(resume_url)
@@ -136,13 +154,14 @@ def resume() -> ResponseReturnValue:
 
     An error is never redirected from here, because the sign-in form's CSP would block that.
     """
-    query = cookies.read_cookie(cookies.AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
+    waiting = _read_waiting_queries()
+    query = waiting.pop(request.args.get("request", ""), None)
     if query is None:
         return _render_expired()
     parameters = _parse_query(query)
     pending = _save_request(parameters, _load_client(parameters))
     response = redirect(url_for(".show", draft_id=pending.draft_id), 303)
-    cookies.delete_cookie(response, cookies.AUTHORIZATION_COOKIE)
+    _save_waiting_queries(response, list(waiting.values()))
     return response
 
 

@@ -58,8 +58,14 @@ def callback() -> Response:
     chooser_url = url_for("console.sign_in.choose_tenant")
     response = redirect(chooser_url if result.has_multiple_members else result.return_path, 303)
     cookies.set_cookie(response, cookies.SESSION_COOKIE, result.token)
-    cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
-    if not result.has_multiple_members:
+    if result.has_multiple_members:  # Another tab may have changed this cookie.
+        cookies.set_cookie(
+            response,
+            cookies.NEXT_COOKIE,
+            result.return_path,
+            max_age=responses.NEXT_COOKIE_LIFETIME,
+        )
+    else:
         cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response
 

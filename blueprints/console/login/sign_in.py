@@ -85,10 +85,9 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
 
 
 def _enter(token: str, next_url: str) -> Response:
-    """Redirect with the new session's cookie, and delete the cookies of the sign-in."""
+    """Redirect with the session's cookie. The visitor cookie stays, because other tabs need it."""
     response = redirect(next_url, 303)
     cookies.set_cookie(response, cookies.SESSION_COOKIE, token)
-    cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
     cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response
 

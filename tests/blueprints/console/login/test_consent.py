@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from urllib.parse import unquote
 
 import pytest
 
@@ -189,13 +190,14 @@ def test_request_survives_signing_in_and_reauthenticating(world: World, alice: C
         while browser.follow().status_code == 303:
             pass
 
-    assert client.authorize(state=state).headers["Location"] == "/sign-in?next=/consent"
+    page, _, resume_url = unquote(client.authorize(state=state).location).partition("?next=")
+    assert page == "/sign-in"
     browser.follow()
     browser.signs_in(admin)
     browser.follow()
     browser.follow()
     assert read_redirect(submit(browser, decision="deny"))["state"] == state
-    assert browser.get("/consent").status_code == 404
+    assert browser.get(resume_url).status_code == 404
 
     world.pass_time(601)
     client.authorize(state=state)
@@ -277,3 +279,14 @@ def test_long_client_id_leaves_room_for_the_host_and_scopes_in_the_audit_log() -
     assert text.startswith("https://client.example/")
     assert text.endswith(".evil.example")
     assert len(text) < MAX_REASON_CHARACTERS / 2
+
+
+def test_two_requests_wait_for_one_sign_in(world: World) -> None:
+    browser = Browser(world)
+    client = McpClient(browser, register(world))
+    tabs = {state: client.authorize(state=state).location for state in ("first", "second")}
+    browser.signs_in(make_member(world, role=Role.TENANT_ADMIN))
+    for state, url in tabs.items():
+        browser.get(unquote(url.removeprefix("/sign-in?next=")))
+        browser.follow()
+        assert read_redirect(submit(browser, decision="deny"))["state"] == state

@@ -209,3 +209,26 @@ def test_proxy_error_is_not_blamed_on_the_client_secret(
     visitor.sign_in()
     assert not visitor.is_in()
     assert f"returned HTTP {status} without an OAuth error" in caplog.text
+
+
+def test_each_tab_reaches_its_own_page(visitor: Visitor, world: World) -> None:
+    invited(world)
+    third_tab = visitor.get("/sign-in?next=/questions")
+    first, second = (visitor.provider.approve(visitor.leave(p)) for p in ("/account", "/events"))
+    assert visitor.come_back(first).location == "/account"
+    assert visitor.come_back(second).location == "/events"
+    reloaded_tab = visitor.get("/sign-in?next=/questions")
+    for tab in (third_tab, reloaded_tab):
+        visitor.shown = tab
+        url = visitor.onward(visitor.post("/sign-in/oidc", next="/questions"))
+        assert visitor.come_back(visitor.provider.approve(url)).location == "/questions"
+    assert visitor.is_in()
+
+
+def test_tenant_chooser_leads_to_the_page_of_its_own_tab(visitor: Visitor, world: World) -> None:
+    world.tenant("rival")
+    invited(world)
+    invited(world, "rival")
+    first, _ = visitor.leave("/account"), visitor.leave("/events")
+    chooser = visitor.get(visitor.come_back(visitor.provider.approve(first)).location)
+    assert 'name="next" value="/account"' in chooser.text

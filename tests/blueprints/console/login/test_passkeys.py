@@ -211,9 +211,8 @@ def test_malformed_responses_are_refused(
 def test_challenge_works_once(world: World, key: Authenticator) -> None:
     visitor = Browser(world)
     form = PasskeyForm.open(visitor, "/sign-in")
-    cookie, credential = str(visitor.cookie("restante-visitor")), key.get(form.fetch_options())
+    credential = key.get(form.fetch_options())
     assert form.submit(credential).status_code == 303
-    visitor.client.set_cookie("restante-visitor", cookie)
     form.submit(credential)
     assert refusal(visitor) == PasskeyFailure.CHALLENGE
 
@@ -423,6 +422,15 @@ def test_sign_in_ignores_the_return_address_of_another_tab(
 ) -> None:
     browser.get("/sign-in?next=/members")
     assert present(browser, key).headers["Location"] == "/overview"
+
+
+def test_each_tab_reaches_its_own_page(world: World, key: Authenticator) -> None:
+    visitor = Browser(world)
+    forms = {
+        path: PasskeyForm.open(visitor, f"/sign-in?next={path}") for path in ("/account", "/events")
+    }
+    for path, form in forms.items():
+        assert form.submit(key.get(form.fetch_options())).location == path
 
 
 def test_link_to_a_question_leads_through_a_sign_in(world: World, admin: Member) -> None:
