@@ -281,3 +281,13 @@ def test_huge_rule_in_a_pull_request_is_no_outage(tmp_path: Path) -> None:
 def test_invalid_option_names_its_remedy(options: str, remedy: str) -> None:
     output = CliRunner().invoke(listen, f"--harness claude {options}").output
     assert (remedy in output, "PRIVATE" in output) == (True, False)
+
+
+@pytest.mark.parametrize("is_private", [True, False])
+@pytest.mark.parametrize("login", ["dependabot[bot]", "friend"])
+def test_bot_is_reviewed_only_if_it_is_named(
+    tmp_path: Path, login: str, *, is_private: bool
+) -> None:
+    bot = {"login": login, "type": "Bot"}
+    changes = {"payload.repository.private": is_private, "payload.pull_request.user": bot}
+    assert (review(tmp_path, changes) == "skip") == (login != "friend")

@@ -6,6 +6,7 @@ Source: https://docs.github.com/en/webhooks/webhook-events-and-payloads#pull_req
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -44,6 +45,11 @@ class TrustRules:
             return f"the action {action[:50]!r} brings no new code"
         if pull.get("draft"):
             return "it is a draft"
+        match pull.get("user"):
+            case {"type": "Bot", "login": str(bot)} if bot.lower() not in map(
+                str.lower, self.logins
+            ):
+                return f"its author is a bot. To review it, add --trust {shlex.quote(bot[:50])}"
         # Only invited people can open a pull request in a private repository.
         return None if repository.get("private") else self._explain_distrust(payload)
 
