@@ -291,3 +291,35 @@ def test_bot_is_reviewed_only_if_it_is_named(
     bot = {"login": login, "type": "Bot"}
     changes = {"payload.repository.private": is_private, "payload.pull_request.user": bot}
     assert (review(tmp_path, changes) == "skip") == (login != "friend")
+
+
+def add_link(root: Path, name: str, target: str) -> None:
+    (link := root / NAME / name).parent.mkdir(exist_ok=True)
+    link.symlink_to(target)
+    subprocess.run(["git", "add", "--force", "."], cwd=root / NAME, check=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "target"),
+    [(".claude/settings.json", "../.agents/settings.json"), (".claude", ".agents")],
+)
+def test_rules_of_a_linked_settings_file_apply(tmp_path: Path, name: str, target: str) -> None:
+    settings = json.dumps({"permissions": {"deny": ["Read(.env)"]}})
+    add_files(tmp_path, {".agents/settings.json": settings, ".env": "PRIVATE"})
+    add_link(tmp_path, name, target)
+    text = str(review(tmp_path, {}))
+    assert (text.count("def average_price"), "PRIVATE" in text) == (2, False)
+
+
+def test_linked_folder_needs_no_settings_file(tmp_path: Path) -> None:
+    add_files(tmp_path, {".agents/notes.md": ""})
+    add_link(tmp_path, ".claude", ".agents")
+    assert "prices.py" in review(tmp_path, {})
+
+
+@pytest.mark.parametrize("target", ["../../settings.json", "/etc/settings.json"])
+def test_settings_link_that_leaves_the_repository_is_refused(tmp_path: Path, target: str) -> None:
+    add_files(tmp_path, {})
+    add_link(tmp_path, ".claude/settings.json", target)
+    with pytest.raises(AttemptFailed, match="outside the repository"):
+        review(tmp_path, {})

@@ -116,9 +116,16 @@ class Clone:
 
         The harness works in the folder above the checkout, so it does not see these rules.
         """
-        if not self._run("ls-tree", commit, _CLAUDE_SETTINGS):
+        query = f"{commit}:{_CLAUDE_SETTINGS}\n".encode()
+        output = self._run("cat-file", "--batch=%(objecttype)", "--follow-symlinks", stdin=query)
+        kind, _, text = output.partition("\n")
+        if kind.startswith("symlink"):
+            raise _fail(
+                f"{_CLAUDE_SETTINGS} leads outside the repository in commit {commit}, so its rules"
+                " cannot be read. Replace the symbolic link with a copy."
+            )
+        if kind != "blob":
             return []
-        text = self._run("cat-file", "blob", f"{commit}:{_CLAUDE_SETTINGS}")
         try:
             permissions = json.loads(text.strip("\ufeff \r\n") or "{}").get("permissions", {})
             rules = permissions.get("deny", []) + permissions.get("ask", [])
@@ -130,6 +137,7 @@ class Clone:
     def _run(
         self,
         *arguments: str,
+        stdin: bytes = b"",
         variables: Mapping[str, str] | None = None,
         timeout_seconds: float = TIMEOUT_SECONDS,
     ) -> str:
@@ -137,7 +145,7 @@ class Clone:
         own = {"GIT_DIR": str(self.path), "GIT_TERMINAL_PROMPT": "0", **(variables or {})}
         argv = ["git", *settings, *arguments]
         try:
-            child = ChildProcess(argv, {**self.environ, **own}, stdin=b"", cwd=self.path)
+            child = ChildProcess(argv, {**self.environ, **own}, stdin=stdin, cwd=self.path)
         except OSError as error:
             if error.errno != errno.E2BIG:
                 raise
