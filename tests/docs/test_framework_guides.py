@@ -17,7 +17,7 @@ import pytest
 
 from testkit.unavailable import skip_if_unavailable
 from tests.docs.checkout import Checkout, follow, serve_demo
-from tests.docs.frameworks import use_cached_frameworks
+from tests.docs.frameworks import run_with_frameworks, use_cached_frameworks
 from tests.docs.pages import ROOT, Block, blocks
 from tests.support.mcp_clients import launch
 from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
@@ -196,3 +196,8 @@ def test_harness_guide_answers_a_question(checkout: Checkout) -> None:
         steps = [in_background(listen), ask, Block("", "text", '"Done."')]
         follow(replace(checkout, environment={**checkout.environment, **offline}), steps)
     assert QUESTION in json.dumps(model.requests)
+
+
+def test_outcome_that_a_tool_raises_reaches_the_handler(tmp_path: Path) -> None:
+    lines = run_with_frameworks("raising_tools", tmp_path)
+    assert {line.split()[0] for line in lines} == {"arrived"}, lines

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import pickle
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -158,7 +161,82 @@ def test_success_must_be_returned_because_raising_rolls_back_the_work(
 
 
 def test_raised_outcome_does_not_hide_another_tasks_error() -> None:
-    assert find_raised_outcome(ExceptionGroup("tasks", [Release(), OSError()])) is None
+    assert find_raised_outcome(BaseExceptionGroup("tasks", [Release(), OSError()])) is None
+
+
+def handle_first_delivery(server: FakeServer, folder: Path, work: Callable[[], Any]) -> Any:
+    """Run a function or a coroutine function for one event, and return the run's summary."""
+
+    def handle(_: object) -> Any:
+        agent.stop()
+        return work()
+
+    async def handle_async(delivery: object) -> Any:
+        return await handle(delivery)
+
+    server.inbox.publish(PAYLOAD)
+    agent: Any
+    if inspect.iscoroutinefunction(work):
+        agent = AsyncAgent(AsyncClient(server.url, AGENT, SECRET), handle_async, state_dir=folder)
+        return asyncio.run(agent.run(until_empty=True))
+    agent = make_agent(server, handle, folder)
+    return agent.run(until_empty=True)
+
+
+@pytest.mark.parametrize("runs_in", ["thread", "tasks"])
+@pytest.mark.parametrize(
+    ("kind", "count"),
+    [(Reject, "rejected"), (Release, "released"), (Outage, "released"), (AttemptFailed, "failed")],
+)
+def test_outcome_passes_through_code_that_catches_errors(
+    server: FakeServer, tmp_path: Path, kind: Any, count: str, runs_in: str
+) -> None:
+    def call_tool() -> None:
+        with suppress(Exception):
+            raise kind
+
+    async def call_async_tool() -> None:
+        call_tool()
+
+    def in_thread() -> None:
+        with ThreadPoolExecutor() as threads:
+            threads.submit(call_tool).result()
+
+    async def in_tasks() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(call_async_tool())
+            group.create_task(call_async_tool())
+
+    summary = handle_first_delivery(server, tmp_path, in_tasks if runs_in == "tasks" else in_thread)
+    assert (getattr(summary, count), summary.acked) == (1, 0)
+
+
+def test_outcome_beside_an_error_fails_the_attempt(server: FakeServer, tmp_path: Path) -> None:
+    def work() -> None:
+        raise BaseExceptionGroup("tasks", [Reject(), OSError()])
+
+    assert handle_first_delivery(server, tmp_path, work).failed == 1
+    with pytest.raises(RuntimeError, match="handler failed"):
+        asgi(AsgiReceiver(receiver(), lambda _: work()), BODY, fields(URL))
+
+
+@pytest.mark.parametrize("is_raised", [True, False])
+def test_caught_outcome_is_logged(
+    server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture, *, is_raised: bool
+) -> None:
+    def call_tool() -> None:
+        outcome = Reject()
+        if is_raised:
+            raise outcome
+
+    async def work() -> None:
+        await asyncio.gather(asyncio.to_thread(call_tool), return_exceptions=True)
+
+    assert handle_first_delivery(server, tmp_path, work).acked == 1
+    assert asgi(AsgiReceiver(receiver(), lambda _: work()), BODY, fields(URL))[0] == 204
+    assert sum("outcome=Reject" in message for message in caplog.messages) == (
+        2 if is_raised else 0
+    )
 
 
 def test_webhook_handler_follows_the_same_rules() -> None:

@@ -57,8 +57,9 @@ def test_sdks_have_the_same_error_classes(javascript_api: dict[str, list[str]]) 
     python = {
         name
         for name, value in (*getmembers(restante_agent), *getmembers(restante_agent.errors))
-        if isinstance(value, type) and issubclass(value, restante_agent.RestanteError)
+        if isinstance(value, type) and issubclass(value, BaseException)
     }
     python_only = {"RestanteError", "LoginBusy", "LoginExpired", "LoginDenied"}
-    python_only |= {"ProjectRequired", "PublishScopeMissing"}
+    python_only |= {"ProjectRequired", "PublishScopeMissing", "HandlerExit"}
+    python_only |= {"Ask", "Reject", "Release"}  # JavaScript can throw any object.
     assert python - python_only == set(javascript_api["errors"])

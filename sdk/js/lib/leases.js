@@ -55,11 +55,13 @@ const RUN_FIELDS = {
 export class Delivery {
   stopReason = null;
   skipped = false;
-  // The next eight fields are for the worker only.
+  // The next nine fields are for the worker only.
   /** Never save this, or an event that kills its worker could resume. */
   claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
   onWait = null;
+  /** The last Release, Ask, Reject, AttemptFailed or Outage that the handler has created. */
+  createdOutcome = null;
   unsentProgress = null;
   sentRun = null;
   handlerSawStop = false;

@@ -9,6 +9,7 @@ import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { PROXY_LIMIT } from "./http.js";
 import { checkNames, toFields } from "./options.js";
+import { platform } from "./platform.js";
 import { toPublication, toQuestion } from "./publication.js";
 import { retryDelay } from "./timing.js";
 
@@ -34,6 +35,12 @@ const MAX_TRACE_BYTES = 16 * 1024;
 const MAX_TRACE_ERRORS = 10;
 const UNPRINTABLE = "The value cannot be converted to a string.";
 
+/** Remember an outcome that the running handler creates, because any `catch` can swallow it. */
+function trackOutcome(outcome) {
+  const delivery = platform.handlerContext.getStore();
+  if (delivery) delivery.createdOutcome = outcome;
+}
+
 /** Completes the event, with an optional JSON result. */
 export class Ack {
   constructor(result = null) {
@@ -45,6 +52,7 @@ export class Ack {
 export class Release {
   constructor(options = {}) {
     this.delaySeconds = checkOptions("Release", options, ["delaySeconds"]).delaySeconds ?? null;
+    trackOutcome(this);
   }
 }
 
@@ -60,6 +68,7 @@ export class Ask extends Release {
 export class Reject {
   constructor(reason) {
     this.reason = reason;
+    trackOutcome(this);
   }
 }
 
@@ -82,6 +91,7 @@ export class AttemptFailed extends errors.RestanteError {
     super(message ? `${code}: ${message}` : code);
     this.failure = buildFailure(code, message, outcome, reference);
     this.delaySeconds = delaySeconds;
+    trackOutcome(this);
   }
 
   /** Return the `error` field of a release. */
@@ -95,6 +105,7 @@ export class Outage extends errors.RestanteError {
   constructor(reason, seconds = null) {
     super(safeString(reason ?? ""));
     Object.assign(this, { reason: this.message, seconds });
+    trackOutcome(this);
   }
 }
 
@@ -454,6 +465,11 @@ export function outcomeOfResult(delivery, returned, log) {
   if (result instanceof Release) {
     const backoff = delivery.stopReason === null ? Math.min(2 ** delivery.earlierReleases, MAX_RELEASE_SECONDS) : null;
     return new Release({ delaySeconds: result.delaySeconds ?? backoff });
+  }
+  if (delivery.createdOutcome) {
+    // The result still applies, because a handler may catch an Outage to try another service.
+    const fields = `event_id=${delivery.event.event_id} outcome=${delivery.createdOutcome.constructor.name}`;
+    log.warn(`An outcome was caught or never returned, so the event completes ${fields}`);
   }
   try {
     return new Ack(toJsonValue(result instanceof Ack ? result.result : result, "result"));

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
-from typing import Any
+from typing import Any, Self
 
 from restante_agent import _json
 
@@ -24,7 +25,7 @@ class RestanteError(Exception):
         return _restore_error, (type(self), self.args), vars(self)
 
 
-def _restore_error(kind: type[RestanteError], args: tuple[Any, ...]) -> RestanteError:
+def _restore_error(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
     error = kind.__new__(kind)
     error.args = args
     return error
@@ -562,5 +563,26 @@ def get_retry_after(error: RestanteError | None) -> float | None:
     return (error.retry_after_seconds or None) if isinstance(error, ApiError) else None
 
 
-class Stopped(RestanteError):
+class HandlerExit(BaseException):
+    """The base class of what a handler raises to end its run, such as `Ask` or `Outage`.
+
+    Like `asyncio.CancelledError`, it is not an `Exception`, because frameworks catch those in a
+    tool and let the model continue.
+    """
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _restore_error, (type(self), self.args), vars(self)
+
+    def __new__(cls, *args: Any, **_: Any) -> Self:
+        instance = super().__new__(cls, *args)
+        if (created := created_exits.get()) is not None:
+            created.append(instance)
+        return instance
+
+
+created_exits: ContextVar[list[HandlerExit] | None] = ContextVar("restante_exits", default=None)
+"""The exits that the running handler has created, so that a caught one can be logged."""
+
+
+class Stopped(HandlerExit):
     """Raised by `Delivery.raise_if_stopped`. Handlers should let it propagate."""

@@ -160,15 +160,18 @@ async def _call_handler(
     """Return the response to a verified request. Raise an error that the server should retry."""
     if isinstance(received, ChallengeResponse):
         return received.body, 200, {"Content-Type": "application/json"}
+    event_id = received.body.get("event_id")
     try:
-        with caused_by(received.body.get("event_id")):
+        with caused_by(event_id), actions.log_caught_outcome(event_id):
             returned = handle(received)
             if is_async and inspect.isawaitable(returned):
                 returned = await returned
         check_handler_ran(returned, "Await it in the handler." if is_async else _USE_ASGI)
         if isinstance(returned := actions.instantiate_outcome(returned), Outage | AttemptFailed):
             raise returned
-    except Exception as error:
+    except BaseException as error:
+        if actions.is_interruption(error):
+            raise
         if outage := actions.find_outage(error):
             log.warning("The webhook handler reported an outage: %s", outage.reason)
             seconds = outage.seconds
@@ -176,7 +179,10 @@ async def _call_handler(
         can_settle = client is not None and received.body.get("claim_generation") is not None
         failure = actions.reject_for_loop(error) or (isinstance(error, AttemptFailed) and error)
         if not (returned := actions.find_raised_outcome(error) or (can_settle and failure)):
-            raise
+            if isinstance(error, Exception | SystemExit):
+                raise
+            # A web framework responds with 500 only to an Exception.
+            raise RuntimeError(f"The webhook handler failed: {error}") from error
     if returned is None or (isinstance(returned, int) and 200 <= returned <= 599):
         return b"", returned or 204, {}
     return b"", await _settle(client, received, returned), {}

@@ -35,7 +35,7 @@ def test_handler_mistake_fails_one_attempt_and_is_named(
 ) -> None:
     def handle(delivery: sdk.Delivery) -> Any:
         mistake, _ = MISTAKES[delivery.event.payload["n"]]
-        if isinstance(mistake, Exception):
+        if isinstance(mistake, BaseException):
             raise mistake
         return mistake
 

@@ -328,7 +328,7 @@ def test_webhook_handler_settles_through_the_client(
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
 
         def handle(_: object) -> Any:
-            if isinstance(returned, Exception):
+            if isinstance(returned, BaseException):
                 raise returned
             return returned
 

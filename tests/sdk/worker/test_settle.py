@@ -83,7 +83,7 @@ class Recorder:
 
     def handle(self, _: Delivery) -> Any:
         self.steps.append("handle")
-        if isinstance(self.result, Exception) and not isinstance(self.result, Action):
+        if isinstance(self.result, BaseException) and not isinstance(self.result, Action):
             raise self.result
         return self.result
 

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Ack, Agent, AttemptFailed, Reject, Release, Turn } from "restante-agent";
+import { Ack, Agent, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "restante-agent";
 
 import {
   AGENT,
@@ -207,6 +207,24 @@ test("an outcome can be returned or thrown, as an instance or as its class", asy
       const summary = await handleOnce(handler);
       assert.deepEqual([summary[key], summary.failed], [1, Number(key === "failed")], Outcome.name);
     }
+  }
+});
+
+test("an outcome that a framework catches is logged", async () => {
+  for (const [Outcome, ...values] of [[Ask, "approvals", {}], [Reject], [Release], [AttemptFailed], [Outage]]) {
+    const tool = async () => {
+      await null;
+      throw new Outcome(...values);
+    };
+    const { acked, warnings } = await handleOnce(() => tool().catch(() => "The tool failed."));
+    assert.equal(acked, 1);
+    assert.match(warnings, new RegExp(`outcome=${Outcome.name}`));
+  }
+});
+
+test("an outcome that takes effect is not logged as unused", async () => {
+  for (const handler of [() => 7, () => new Reject(), () => new Turn({ release: new Release() })]) {
+    assert.doesNotMatch((await handleOnce(handler)).warnings, /outcome=/);
   }
 });
 

@@ -10,7 +10,7 @@ from functools import partial
 from restante_agent._internal.handler_context import EVENT_ID_VARIABLE
 from restante_agent._internal.logs import log
 from restante_agent._json import parse_result
-from restante_agent.errors import RestanteError, Stopped
+from restante_agent.errors import RestanteError
 from restante_agent.harnesses.approvals import EventApprovals, ask_with_effects
 from restante_agent.harnesses.base import Harness, Run
 from restante_agent.harnesses.process import HarnessProcess
@@ -54,8 +54,6 @@ class HarnessHandler:
             if self.inbox is not None:
                 approvals = EventApprovals(self.inbox, self.harness, delivery)
             run = self._converse(delivery, approvals)
-        except (AttemptFailed, Outage, Stopped):
-            raise
         except (OSError, RestanteError) as error:  # For example, the disk is full.
             raise Outage(f"Cannot run {self.harness.title}: {error}") from error
         finally:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 
+from restante_agent.errors import HandlerExit
 from restante_agent.types import Event
 
 try:
@@ -41,7 +42,7 @@ def _enter_trace(event: Event, *, has_spans: bool) -> Iterator[str | None]:
         with _start_span(event):
             try:
                 yield get_traceparent()
-            except Exception as error:
+            except (Exception, HandlerExit, BaseExceptionGroup) as error:
                 trace.get_current_span().set_status(trace.StatusCode.ERROR, type(error).__name__)
                 raise
     finally:

@@ -10,7 +10,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
 from typing import Any, Unpack
 
-from restante_agent.errors import RestanteError
+from restante_agent.errors import HandlerExit
 from restante_agent.types.memory import MemoryWrite
 from restante_agent.types.publishing import (
     QUESTION_TYPE,
@@ -45,7 +45,7 @@ class Ack:
 
 
 @dataclass(unsafe_hash=True)
-class Release(Exception):
+class Release(HandlerExit):
     """Return or raise this to retry the event later (nack), without using an attempt.
 
     To count the attempt as failed, use `AttemptFailed`.
@@ -60,7 +60,7 @@ class Release(Exception):
 
 
 @dataclass(unsafe_hash=True)
-class AttemptFailed(RestanteError):
+class AttemptFailed(HandlerExit):
     """Return or raise this to fail the attempt. The event is retried up to its `max_attempts`.
 
     Any other exception also fails the attempt, with its class name as the code.
@@ -88,7 +88,7 @@ class AttemptFailed(RestanteError):
 
 
 @dataclass(unsafe_hash=True)
-class Outage(RestanteError):
+class Outage(HandlerExit):
     """Return or raise this when a service that the handler needs, such as a model provider, is down.
 
     The worker releases its events without using an attempt and stops claiming. It then tries one
@@ -109,7 +109,7 @@ class Outage(RestanteError):
         self.args = (self.reason,)
 
 
-class Ask(Exception):
+class Ask(HandlerExit):
     """Return or raise this to ask an agent or a person. The event waits without a lease.
 
     When the question ends, a handler gets the event again with `delivery.answer`.
@@ -135,7 +135,7 @@ class Ask(Exception):
 
 
 @dataclass(unsafe_hash=True)
-class Reject(Exception):
+class Reject(HandlerExit):
     """Return or raise this to move the event to quarantine (the dead-letter queue) at once.
 
     Attributes:

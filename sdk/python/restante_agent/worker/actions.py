@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -159,10 +159,43 @@ def instantiate_outcome(returned: Any) -> object:
 
 
 def find_raised_outcome(error: BaseException) -> Action | None:
-    """Return a raised outcome that is no error, also if it is the only exception of a task group."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
-    return error if isinstance(error, Release | Ask | Reject) else None
+    """Return a raised outcome that is no error, or the first in a group that has nothing else."""
+    raised = _flatten(error)
+    outcomes = [item for item in raised if isinstance(item, Release | Ask | Reject)]
+    return outcomes[0] if len(outcomes) == len(raised) else None
+
+
+def is_interruption(error: BaseException) -> bool:
+    """Return whether `error` comes from outside the handler, as a cancellation or Ctrl-C does."""
+    own = Exception | SystemExit | errors.HandlerExit
+    return not any(isinstance(item, own) for item in _flatten(error))
+
+
+def _flatten(error: BaseException) -> list[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        return [item for member in error.exceptions for item in _flatten(member)]
+    return [error]
+
+
+@contextmanager
+def log_caught_outcome(event_id: str | None) -> Iterator[None]:
+    """Warn if the handler in the block returns although it has raised an outcome.
+
+    The return value still decides, because a handler may catch an `Outage` to try another service.
+    """
+    created: list[errors.HandlerExit] = []
+    token = errors.created_exits.set(created)
+    try:
+        yield
+    finally:
+        errors.created_exits.reset(token)
+    if caught := [outcome for outcome in created if outcome.__traceback__]:
+        log.warning(
+            "An outcome was raised and caught, so the handler's return value applies"
+            " event_id=%s outcome=%s",
+            event_id,
+            type(caught[0]).__name__,
+        )
 
 
 def action_for_result(delivery: WorkerDelivery, result: object) -> Action | None:
@@ -190,7 +223,8 @@ def action_for_error(
     delivery: WorkerDelivery, error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
 ) -> Action | None:
     """Return the action for an exception that a handler raised."""
-    if isinstance(error, errors.Stopped):
+    raised = _flatten(error)
+    if all(isinstance(item, errors.Stopped) for item in raised):
         return action_for_stop(delivery)
     if reject := reject_for_loop(error):
         return reject
@@ -199,8 +233,9 @@ def action_for_error(
     trace = None
     with suppress(Exception):  # Formatting reads attributes that the handler's code may define.
         trace = "".join(traceback.format_exception(error))
-    if isinstance(error, AttemptFailed):
-        return _normalize_release(error, trace)
+    failures = [item for item in raised if isinstance(item, AttemptFailed)]
+    if len(failures) == len(raised):
+        return _normalize_release(failures[0], trace)
     return _normalize_release(AttemptFailed(type(error).__name__, _to_text(error)), trace)
 
 
@@ -226,7 +261,7 @@ def find_outage(
     if isinstance(error, BaseExceptionGroup):
         found = filter(None, (find_outage(item, outage_errors) for item in error.exceptions))
         return max(found, key=lambda outage: outage.seconds or 0, default=None)
-    if isinstance(error, outage_errors) and not isinstance(error, AttemptFailed | errors.Stopped):
+    if isinstance(error, outage_errors):
         return _make_outage(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
     return None
 

@@ -423,26 +423,33 @@ class Worker:
                         trace_handler(delivery.event) as delivery.traceparent,
                     ):
                         try:
-                            result = self._handler(delivery)
-                            if self._runtime.is_async and inspect.isawaitable(result):
-                                result = await result
-                            elif result is not None:
-                                check_handler_ran(result, USE_ASYNC_AGENT)
-                        except Exception as raised:
+                            with actions.log_caught_outcome(delivery.event.event_id):
+                                result = self._handler(delivery)
+                                if self._runtime.is_async and inspect.isawaitable(result):
+                                    result = await result
+                                elif result is not None:
+                                    check_handler_ran(result, USE_ASYNC_AGENT)
+                        except BaseException as raised:
                             if (result := actions.find_raised_outcome(raised)) is None:
                                 raise
                     return actions.action_for_result(delivery, result)
                 except HandlerDidNotRun as error:
                     self._state.fail(error)
                     return make_untried_release(delivery.event)
-                except (Exception, SystemExit) as error:
-                    action = actions.action_for_error(delivery, error, self._config.outage_errors)
-                    if not (isinstance(action, Outage) or isinstance(error, errors.Stopped)):
-                        message = "Handler failed event_id=%s error=%r"
-                        is_unexpected = not isinstance(error, AttemptFailed)
-                        log.warning(message, delivery.event.event_id, error, exc_info=is_unexpected)
-                    return action
+                except BaseException as error:
+                    if actions.is_interruption(error):
+                        raise
+                    return self._handle_error(delivery, error)
         return actions.action_for_stop(delivery)
+
+    def _handle_error(self, delivery: WorkerDelivery, error: BaseException) -> Action | None:
+        """Log a handler's failure, and return what to send to the server."""
+        action = actions.action_for_error(delivery, error, self._config.outage_errors)
+        if not (isinstance(action, Outage) or isinstance(error, errors.Stopped)):
+            message = "Handler failed event_id=%s error=%r"
+            is_unexpected = not isinstance(error, AttemptFailed)
+            log.warning(message, delivery.event.event_id, error, exc_info=is_unexpected)
+        return action
 
     async def _guard(self, job: Job) -> None:
         """Run a background job, and stop the worker if the job crashes."""

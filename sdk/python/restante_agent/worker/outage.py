@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from restante_agent._internal.logs import log
+from restante_agent.errors import RestanteError
 from restante_agent.types.outcomes import Ack, Ask, AttemptFailed, Ending, Outage
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import WorkerDelivery
@@ -24,6 +25,10 @@ FIRST_WAIT_SECONDS = 5.0
 MAX_DOUBLED_SECONDS = 300.0
 MIN_WAIT_SECONDS, MAX_WAIT_SECONDS = 1.0, 3600.0
 MAX_REMEMBERED = 1000
+
+
+class OutageError(Outage, RestanteError):
+    """The outage that ends `Agent.run`. Outside a handler, it is an ordinary error."""
 
 
 class HandlerStart(NamedTuple):
@@ -123,14 +128,14 @@ class OutageWait:
         now = self._monotonic()
         if self.is_active and self._probe_at > max(now, self._since + seconds):
             if not self._suspects_event:
-                raise Outage(self._reason, self._probe_at - now)
+                raise OutageError(self._reason, self._probe_at - now)
             self._suspects_event, self._probe_at = False, now
 
     def raise_if_postponed(self) -> None:
         """Raise `Outage` if an event was postponed and has not finished since."""
         for report in self._reports.values():
             if report.postponements:
-                raise Outage(report.reason)
+                raise OutageError(report.reason)
 
     def _wait(self, reason: str, seconds: float | None) -> None:
         now = self._monotonic()

@@ -20,7 +20,6 @@ from restante_agent.errors import (
     NotFound,
     PayloadTooLarge,
     RestanteError,
-    Stopped,
     TurnConflict,
 )
 from restante_agent.listener.child_process import ChildProcess
@@ -135,8 +134,6 @@ def _reporting_outages(delivery: WorkerDelivery) -> Iterator[None]:
     delivery.on_pause(lambda _: None)  # Each step needs the lease, so a sleep needs no stop.
     try:
         yield
-    except (Outage, Stopped):
-        raise
     except (OSError, RestanteError) as error:  # For example, the disk is full.
         raise Outage(f"Cannot deliver the result: {error}") from error
     finally:
