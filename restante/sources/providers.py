@@ -235,6 +235,10 @@ PROVIDERS = {
     "standard_webhooks": Provider("Standard Webhooks", "/type"),
     "hmac": Provider("Other, with an HMAC signature", "/type", repeats_bodies=True),
     "token": Provider(
-        "Other, with a fixed token", "/type", token_header="Authorization", repeats_bodies=True
+        "Other, with a fixed token",
+        "/type",
+        token_header="Authorization",
+        id_from="{webhook-id|Idempotency-Key}",
+        repeats_bodies=True,
     ),
 }

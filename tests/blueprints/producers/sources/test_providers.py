@@ -13,6 +13,7 @@ import pytest
 
 from restante.models.sources import Scheme
 from restante.sources.providers import PROVIDERS
+from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.sources import (
     ADMIN_SCOPES,
     OTHER_SECRET,
@@ -179,3 +180,10 @@ def test_monitor_keeps_one_waiting_event_for_a_firing_alert(
         post(sender, body, {"Authorization": "{token}"})
     events = alice.get("A/inbox").json["events"]
     assert [e["payload"]["number"] for e in events if e["status"] == "pending"] == waiting
+
+
+@pytest.mark.parametrize("header", ["Idempotency-Key", "webhook-id"])
+def test_token_source_tells_equal_bodies_apart_by_their_ids(world: World, header: str) -> None:
+    sender = create_sender(world, "token")
+    outcomes = [post(sender, {}, {"Authorization": "{token}", header: key}) for key in "abab"]
+    assert outcomes == ["accepted", "accepted", "duplicate", "duplicate"]
