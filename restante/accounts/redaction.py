@@ -93,20 +93,19 @@ class RedactedJson:
         """Return the paths that a member may not read. Raises ValueError for invalid JSON.
 
         Rules cannot describe a copy of another event's data, or a webhook's body that is kept as
-        text. Any rule therefore hides both. Rules also apply inside a question's proposal and its
-        answer, which often repeat a payload.
+        text. Any rule therefore hides both. A question's proposal and its answer count as copies.
         """
-        paths = [*self.rules, *_COPIED_PATHS.get(self.event_type, ())]
-        paths += [f"/proposal{rule}" for rule in self.rules]
+        paths = [*self.rules, "/proposal", *_COPIED_PATHS.get(self.event_type, ())]
         match orjson.loads(self._stored):
             case {"truncated": True}:
                 paths.append("/head")
             case {"text": _, **others} | {"base64": _, **others} if self.is_webhook and not others:
                 paths.append("/*")
-            case {"items": list()} if self.is_webhook:
+            case {"items": list(), **others} if self.is_webhook or not others:
+                # A handler may pass on a webhook's wrapped array.
                 paths += [start + rule for start in ("/items", "/items/*") for rule in self.rules]
             case {"decision": _, "value": _}:
-                paths += [f"/value{rule}" for rule in self.rules]
+                paths.append("/value")
         return paths
 
 

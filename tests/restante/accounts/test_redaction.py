@@ -27,11 +27,11 @@ def redacted(payload: bytes, *rules: str) -> str:
             "/l/*/p",
             '{"l":[{"p":#/l/*/p#},{"q":2},{"p":#/l/*/p#}]}',
         ),
-        (b'{"proposal":{"b":1}}', "/b", '{"proposal":{"b":#/proposal/b#}}'),
+        (b'{"proposal":{"b":1}}', "/b", '{"proposal":#/proposal#}'),
         (
             b'{"decision":"edit","value":{"b":1}}',
             "/b",
-            '{"decision":"edit","value":{"b":#/value/b#}}',
+            '{"decision":"edit","value":#/value#}',
         ),
         (b'{"l":[1,[2],3]}', "/l/1", '{"l":[1,#/l/1#,3]}'),
         (b'{"a/b":1,"c~d":2}', "/a~1b", '{"a/b":#/a~1b#,"c~d":2}'),

@@ -218,3 +218,22 @@ def test_redaction_applies_to_memory_values(world: World, alice: Caller) -> None
         assert "Acme Ltd" in shown
         assert (IBAN in shown) is sees_all
         assert "\0" not in shown
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        {"text": "Pay?", "proposal": {"items": [{"iban": IBAN}]}},
+        {"text": "Pay?", "proposal": f"Pay to {IBAN}."},
+        {"decision": "accept", "value": {"items": [{"iban": IBAN}]}},
+        {"items": [{"iban": IBAN}]},
+    ],
+)
+def test_redaction_hides_a_payload_that_a_handler_passes_on(
+    world: World, alice: Caller, bob: Caller, payload: object
+) -> None:
+    (event,) = bob.publish(alice, type="request", payload=payload)
+    browser = signed_in(world)
+    assert IBAN in open_payload(browser, event["event_id"]).answer.text
+    set_redacted_paths(world, "/iban")
+    assert IBAN not in open_payload(browser, event["event_id"]).answer.text
