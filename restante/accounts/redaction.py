@@ -55,6 +55,16 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
     return tuple(p.replace("~1", "/").replace("~0", "~") for p in pointer.split("/")[1:])
 
 
+def is_redacted(pointer: str, rules: Sequence[str]) -> bool:
+    """Return whether a rule hides the value at a JSON Pointer, or one of its parents."""
+    matcher = _Matcher([(rule, split_pointer(rule)) for rule in rules])
+    for name in split_pointer(pointer):
+        matcher = matcher.enter(name)
+        if matcher.matched:
+            return True
+    return False
+
+
 @dataclass(frozen=True, slots=True)
 class RedactedJson:
     """Stored JSON that a member may read only through the tenant's rules.

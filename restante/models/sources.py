@@ -112,6 +112,8 @@ class Source(Resource):
     allow_loops: Mapped[bool] = mapped_column(default=False, server_default="0")
 
     project: Mapped[Project] = relationship(lazy="raise", innerjoin=True)
+    redacted_paths: Mapped[tuple[str, ...] | None] = query_expression()
+    """The tenant's redaction rules, which are loaded for a delivery."""
     stored_counts: Mapped[list[SourceCount]] = relationship(
         primaryjoin="foreign(SourceCount.source_id) == Source.source_id",
         viewonly=True,

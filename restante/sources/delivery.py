@@ -10,11 +10,12 @@ from functools import partial
 from hashlib import sha256
 
 from restante.accounts.names import has_no_controls
+from restante.accounts.redaction import is_redacted
 from restante.inbox.titles import make_title
 from restante.models.sources import BOT_DETAIL, OWN_MESSAGE_DETAIL, Scheme, Source
 from restante.sources.body import DeliveryBody
-from restante.sources.places import Headers, read_first
-from restante.sources.providers import PROVIDERS
+from restante.sources.places import Headers, list_pointers, read_first
+from restante.sources.providers import PROVIDERS, Provider
 from restante.sources.schemes import MAX_TYPE_LENGTH, get_header_family
 
 UNKNOWN_TYPE = "unknown"
@@ -85,19 +86,32 @@ def describe_delivery(
         actions.append("push")  # GitLab calls both a push and a new label an update.
     if not (title := read(source.title_from)) and (title := read(*provider.titles)) and actions:
         title += f" ({actions[-1]})"
-    key = read(own) if (own := source.ordering_key_pointer) else read(*provider.ordering_keys)
-    if key and (len(key) > MAX_KEY_LENGTH or not has_no_controls(key)):
-        key = sha256(key.encode()).hexdigest()
     return Delivery(
         _build_type(scheme, provider.type_names.get(name, name)),
         id=read(id_from),
         actions=tuple(actions),
         title=make_title(title or ""),
-        ordering_key=key,
+        ordering_key=_read_ordering_key(source, provider, headers, body),
         changed_at=_parse_time(read(provider.changed_at_from) or ""),
         signed=signed,
         own_message=own_message,
     )
+
+
+def _read_ordering_key(
+    source: Source, provider: Provider, headers: Headers, body: DeliveryBody
+) -> str | None:
+    """Return the ordering key, or its hash if it is invalid or could show a redacted value."""
+    own = source.ordering_key_pointer
+    for place in [own] if own else provider.ordering_keys:
+        if key := read_first(headers, body, place):
+            rules = source.redacted_paths or ()
+            is_hidden = any(is_redacted(pointer, rules) for pointer in list_pointers(place))
+            is_invalid = len(key) > MAX_KEY_LENGTH or not has_no_controls(key)
+            if is_hidden or is_invalid or (provider.hashes_key and not own):
+                return sha256(key.encode()).hexdigest()
+            return key
+    return None
 
 
 def _build_type(scheme: Scheme, name: str) -> str:

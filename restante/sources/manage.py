@@ -20,6 +20,7 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.inbox.publishing.recipients import load_recipients
+from restante.models.accounts import Tenant
 from restante.models.sources import Scheme, Source, SourceSecret
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
@@ -191,8 +192,9 @@ def list_sources(
 
 def load_receiving_source(session: Session, source_id: bytes) -> Source:
     """Return the source that a delivery is addressed to. Raises NotFound or TenantSuspended."""
+    rules = select(Tenant.redacted_paths).where(Tenant.tenant_id == Source.tenant_id)
     query = select(Source, not_suspended(Source).label("may_receive")).options(
-        joinedload(Source.project)
+        joinedload(Source.project), with_expression(Source.redacted_paths, rules.scalar_subquery())
     )
     row = fetch_one(session, query.where(Source.source_id == source_id))
     if not row.may_receive:

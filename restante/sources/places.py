@@ -45,6 +45,11 @@ def check_place(field: str, place: str) -> str | None:
     return check_header(field, place, ", or a JSON Pointer such as /event/id")
 
 
+def list_pointers(place: str) -> list[str]:
+    """Return the JSON Pointers that a place can read."""
+    return [place] if place.startswith("/") else re.findall(r"[{|](/[^|}]*)", place)
+
+
 def read_first(
     headers: Headers, body: DeliveryBody, *places: str | None, or_number: bool = True
 ) -> str | None:

@@ -27,6 +27,7 @@ class Provider:
         changed_at_from: The place of the time at which a pull request last changed.
         titles: The places of the title. The first that has a value is used.
         ordering_keys: The places of the default ordering key, likewise.
+        hashes_key: Whether that key is hashed, because it repeats fields that may be redacted.
         type_names: Replacements for types that are hard to read.
         push_types: The patterns of the deliveries that make a waiting review needless.
         firing_types: The patterns of the alerts that a monitor repeats. They supersede by default.
@@ -44,6 +45,7 @@ class Provider:
     changed_at_from: str | None = None
     titles: tuple[str, ...] = ()
     ordering_keys: tuple[str, ...] = ()
+    hashes_key: bool = False
     type_names: Mapping[str, str] = field(default_factory=dict)
     push_types: tuple[str, ...] = ()
     firing_types: tuple[str, ...] = ()
@@ -93,6 +95,7 @@ _ALERTMANAGER = Provider(
         "{/commonLabels/alertname|/alerts/0/labels/alertname|/title} ({/status})",
     ),
     ordering_keys=("/groupKey",),
+    hashes_key=True,
     firing_types=("firing",),
     repeats_bodies=True,
 )

@@ -187,3 +187,25 @@ def test_token_source_tells_equal_bodies_apart_by_their_ids(world: World, header
     sender = create_sender(world, "token")
     outcomes = [post(sender, {}, {"Authorization": "{token}", header: key}) for key in "abab"]
     assert outcomes == ["accepted", "accepted", "duplicate", "duplicate"]
+
+
+@pytest.mark.parametrize(
+    ("scheme", "rule", "is_shown"),
+    [
+        ("alertmanager", "/groupKey", False),
+        ("grafana", "/commonLabels", False),
+        ("uptime_kuma", "/monitor", False),
+        ("uptime_kuma", "/*/id", False),
+        ("uptime_kuma", "/monitor/url", True),
+    ],
+)
+def test_ordering_key_does_not_copy_a_redacted_field(
+    world: World, alice: Caller, scheme: str, rule: str, *, is_shown: bool
+) -> None:
+    admin = world.service("acme", "redactor", ["tenant:agents:write"])
+    admin.call("PATCH", "admin/tenant", json={"redacted_paths": [rule]})
+    body = {"groupKey": '{}:{customer="Mallory"}', "monitor": {"id": "Mallory"}}
+    post(create_sender(world, scheme), body, {"Authorization": "{token}"})
+    (event,) = alice.claim()
+    page = signed_in(world).get(f"/events/{event['event_id']}").text
+    assert ("Ordering key" in page, "Mallory" in page) == (True, is_shown)
