@@ -69,6 +69,16 @@ def test_claims_renewals_and_acks_do_not_wait(
     assert inbox.take_one().id == new_id
 
 
+@pytest.mark.parametrize("key", [None, "other"])
+def test_resumption_does_not_wait(application: Session, inbox: AgentInbox, key: str | None) -> None:
+    inbox.publish(ordering_key=key)
+    event = inbox.take_one(claim_id="sleeping-claim", resumable=True)
+    inbox.publish(delay_seconds=600)
+    pass_time(inbox.database, 3600)
+    publish_in(application, inbox, ordering_key="same")
+    assert [resumed.id for resumed in inbox.resume("sleeping-claim", event)] == [event.id]
+
+
 def test_other_inboxes_in_the_same_group_do_not_wait(application: Session, tenant: Tenant) -> None:
     first, *locked, last = sorted((tenant.agent() for _ in range(6)), key=lambda each: each.id)
     recipients = tuple(each.id for each in locked)

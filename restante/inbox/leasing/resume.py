@@ -6,9 +6,10 @@ any other claim. It keeps its claim ID, so the request is safe to repeat at any 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any
 
 import orjson
 from sqlalchemy import select
@@ -30,7 +31,11 @@ from restante.models.inbox import EventCopy, InboxEvent, LeaseEntry
 from restante.models.types import not_null
 from restante.permissions.principal import AnsweredByPeople, Principal
 from restante.storage.clock import database_now, format_timestamp
+from restante.storage.transaction import RetryTransaction
 
+_LOCATE = rows.select_by_event_id(
+    *locks.LOCATION_COLUMNS, InboxEvent.state, InboxEvent.attempts, InboxEvent.max_attempts
+)
 _INTERRUPTED = failures.Failure(
     "interrupted",
     f"The event's run has lost its lease more than {lapses.MAX_RETURNED_ATTEMPTS} times. Keep one "
@@ -76,10 +81,15 @@ def resume_claim(
     if agent.answered_by_people:
         raise AnsweredByPeople
     claim = Claim(agent, request)
+    found = _locate_claim(session, claim)
     # An event that leaves quarantine changes the inbox row, which is first in the lock order.
-    if lock_inboxes(session, [agent.id])[agent.id].closed:
+    # Other resumptions must not wait for an application that publishes to the inbox.
+    needs_inbox = _has_last_attempt(found)
+    if needs_inbox and lock_inboxes(session, [agent.id])[agent.id].closed:
         return ClaimResult(claim_id=claim.id.text, spent=True)
-    locked = _lock_claim(session, claim)
+    locked = locks.lock_events(session, found)
+    if not needs_inbox and _has_last_attempt(locked.rows.values()):
+        raise RetryTransaction  # Another worker has just claimed one of the events.
     _end_due_leases(session, claim, locked)
     # Count only now, so that the claim's own lapsed leases do not use up `max_in_flight`.
     query = SummaryQuery(agent.id, request.projects, count_in_flight=True)
@@ -103,8 +113,8 @@ def report_overdue_quarantines(session: Session) -> None:
         lapses.mark_reported(session, event_id)
 
 
-def _lock_claim(session: Session, claim: Claim) -> LockedEvents:
-    """Lock the events that a claim holds or has let lapse, in the request's projects."""
+def _locate_claim(session: Session, claim: Claim) -> list[Any]:
+    """Find the events that a claim holds or has let lapse, in the request's projects."""
     leased = indexes.select_events(LeaseEntry.__table__, InboxEvent.event_id).where(
         LeaseEntry.recipient_id == claim.agent.id, InboxEvent.claim_ref == claim.id.ref
     )
@@ -112,8 +122,17 @@ def _lock_claim(session: Session, claim: Claim) -> LockedEvents:
     event_ids = set(session.scalars(leased))
     event_ids.update(lapse.event_id for lapse in lapses.list_lapses(session, *claim.key))
     project_ids = {project.id for project in claim.request.projects}
-    found = locks.locate_events(session, event_ids)
-    return locks.lock_events(session, [row for row in found if row.project_id in project_ids])
+    found = (
+        session.execute(_LOCATE.where(InboxEvent.event_id.in_(sorted(event_ids))))
+        if event_ids
+        else ()
+    )
+    return [row for row in found if row.project_id in project_ids]
+
+
+def _has_last_attempt(events: Iterable[Any]) -> bool:
+    """Return whether one of the events is in quarantine, or would be after a lapse."""
+    return any(e.state == State.QUARANTINED or e.attempts >= e.max_attempts for e in events)
 
 
 def _end_due_leases(session: Session, claim: Claim, locked: LockedEvents) -> None:
