@@ -459,7 +459,10 @@ def _update_lapses(session: Session, changes: Sequence[Change], now: datetime) -
             session, [c.row.event_id for c in left if c.trigger is Trigger.REDRIVE]
         )
         ended = [change.row for change in _in_state(left, *FINAL_STATES)]
-        _tell_producers(session, _end_holds(session, ended), now)
+        unreported = _end_holds(session, ended)
+        # A discard confirms the failure. After any other ending, the worker may only have slept.
+        discarded = {c.row.event_id for c in left if c.trigger is Trigger.DISCARD}
+        _tell_producers(session, [c for c in unreported if c.row.event_id in discarded], now)
 
 
 def _end_holds(session: Session, events: Iterable[LockedEvent]) -> list[Change]:

@@ -245,6 +245,7 @@ class Events:
     def cancel_at_once(self, event: Event, reason: str | None = None) -> None:
         """Cancel an event unless it is final, even under a lease. An expiry that is due wins."""
         if self.get_status(event) not in FINAL:
+            event.report_at = None
             self.end(event, "cancelled", reason)
         elif event.status == "pending":
             self.end(event, "expired")

@@ -11,6 +11,7 @@ from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.ids import new_id
 from restante.inbox import lapses
+from restante.inbox.cancel import cancel
 from restante.inbox.failures import find_superseded_by, mark_superseded
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.publishing.receipts import get_receipt, watch_receipt
@@ -309,3 +310,18 @@ def test_quarantine_that_cannot_be_undone_is_reported_at_once(
         inbox.fail(event)
     stay_away(inbox, 25 * HOUR)
     assert take_reports(sender) == ["quarantined"]
+
+
+@pytest.mark.parametrize("ending", ["cancel", "erase"])
+def test_event_that_ends_during_a_sleep_reports_no_failure(inbox: AgentInbox, ending: str) -> None:
+    sender, admin = inbox.tenant.agent(), admin_of(inbox.tenant, frozenset(TenantScope))
+    inbox.publish(producer=sender.agent, max_attempts=1, report=("quarantined", "cancelled"))
+    event = claim_and_sleep(inbox)
+    if ending == "cancel":
+        inbox.run(lambda s: cancel(s, sender.agent, event.id, "No longer needed."))
+    else:
+        inbox.run(lambda s: erase_event(s, admin, event.id, "Requested."))
+    stay_away(inbox, 24 * HOUR)
+    make_job("cleanup", inbox.database).run_once()
+    assert inbox.resume(FIRST, event) == []
+    assert take_reports(sender) == ["cancelled"]
