@@ -266,5 +266,7 @@ def _get_project(
 ) -> Project:
     if not SLUG.fullmatch(slug):  # No project can have this slug.
         raise NotFound
+    if locked:  # Creating a room, a schedule or a source locks the tenant, and then the project.
+        caps.lock_tenant_row(session, admin.tenant_id)
     query = select(Project).where(Project.tenant_id == admin.tenant_id, Project.slug == slug)
     return get_or_raise(session, query.with_for_update() if locked else query)

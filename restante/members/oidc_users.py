@@ -299,7 +299,8 @@ def sign_in_identity(
     if isinstance(members, UnknownUserReason):
         note = _explain_refusal(members, identity)
         return reject_login(session, members, audit=audit, identity=identity, note=note)
-    user = members[0]
+    # Inserting a session takes a shared lock on its member, so two sign-ins would deadlock below.
+    user = lock_member(session, members[0].id)
     sessions.end_session(session, replaces, audit=audit)
     token = sessions.begin_session(
         session,

@@ -7,19 +7,22 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
+from restante.accounts import caps
 from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import get_client
 from restante.accounts.grants import get_grants, replace_grants
+from restante.accounts.projects import change_project
 from restante.audit.entries import IN_PROCESS
 from restante.auth.credentials import add_secret
+from restante.coordination.rooms import create_room
 from restante.errors import NotFound, TooManyKeys
 from restante.lifecycle import State
 from restante.models.accounts import ClientStatus, GrantedScope, PrincipalKind
 from restante.models.members import Role
 from restante.operations.offboarding import set_status
 from testkit.factories import AgentInbox, Tenant
-from tests.races.players import Player, at_once
+from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import Work, claiming, ids
 
 pytestmark = pytest.mark.servers_only
@@ -146,3 +149,20 @@ def test_concurrent_requests_cannot_exceed_two_secrets(
     works: list[Any] = [lambda s: add_secret(s, administrator, AGENT, inbox.agent.public_id)] * 4
     outcomes = at_once(inbox.database, works)
     assert sum(isinstance(outcome, TooManyKeys) for outcome in outcomes) == 3  # It had one.
+
+
+def test_project_change_does_not_deadlock_with_a_new_room(
+    tenant: Tenant, administrator: AdminCaller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with stop_after(monkeypatch, caps, "lock_tenant_row") as stop:
+        creator = Player(
+            tenant.database,
+            lambda s: create_room(s, tenant.service, project="p", name="r", members=[]),
+        )
+        stop.wait_until_reached()
+        changer = Player(
+            tenant.database, lambda s: change_project(s, administrator, "p", {"max_hops": 7})
+        )
+        changer.wait_until_blocked()
+    creator.answer()
+    assert (changer.answer().max_hops, changer.tries, creator.tries) == (7, 1, 1)

@@ -7,13 +7,16 @@ from typing import Any
 import pytest
 
 from restante.accounts.admin import AdminCaller
-from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.audit.entries import IN_PROCESS, Actor, ActorKind, AuditContext
+from restante.members import sessions
 from restante.members.accounts import create_member, get_member
 from restante.members.links import consume_link, create_link
 from restante.members.manage import LastAdmin, disable_member, set_member_role
+from restante.members.oidc_claims import OidcIdentity
+from restante.members.oidc_users import sign_in_identity
 from restante.models.members import LinkPurpose, Member, MemberStatus, Role
 from testkit.factories import Tenant
-from tests.races.players import Player
+from tests.races.players import Player, stop_after
 from tests.races.verbs import Work
 
 pytestmark = pytest.mark.servers_only
@@ -54,3 +57,22 @@ def test_one_admin_remains(tenant: Tenant, verb: str, each_other: bool) -> None:
     now = [tenant.database.run(lambda s, o=o: get_member(s, o.id)) for o in (ann, ben)]
     able = [o.role is Role.TENANT_ADMIN and o.status is MemberStatus.ACTIVE for o in now]
     assert sum(able) == 1
+
+
+def test_two_sign_ins_of_one_member_do_not_deadlock(
+    tenant: Tenant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    email = create_admin(tenant, "ann").email
+    identity = OidcIdentity("https://id.example.com", "ann", email, email_verified=True)
+
+    def sign_in(session: Any) -> object:
+        return sign_in_identity(session, identity, groups=None, return_path="/", audit=IN_PROCESS)
+
+    tenant.database.run(sign_in)
+    with stop_after(monkeypatch, sessions, "begin_session") as stop:
+        first = Player(tenant.database, sign_in)
+        stop.wait_until_reached()
+        second = Player(tenant.database, sign_in)
+        second.wait_until_blocked()
+    assert first.answer() != second.answer()
+    assert (first.tries, second.tries) == (1, 1)
