@@ -160,20 +160,21 @@ async def _call_handler(
     """Return the response to a verified request. Raise an error that the server should retry."""
     if isinstance(received, ChallengeResponse):
         return received.body, 200, {"Content-Type": "application/json"}
+    event_id = received.body.get("event_id")
     try:
-        with caused_by(received.body.get("event_id")):
+        with caused_by(event_id), actions.log_caught_outcome(event_id):
             returned = handle(received)
             if is_async and inspect.isawaitable(returned):
                 returned = await returned
         check_handler_ran(returned, "Await it in the handler." if is_async else _USE_ASGI)
         if isinstance(returned := actions.instantiate_outcome(returned), Outage | AttemptFailed):
             raise returned
-    except Exception as error:
+    except BaseException as error:
+        if actions.is_interruption(error) or isinstance(error, ConfigurationError):
+            raise
         if outage := actions.find_outage(error):
             return _respond_to_outage(outage)
         if not (returned := actions.find_raised_outcome(error)):
-            if isinstance(error, ConfigurationError) or "claim_generation" not in received.body:
-                raise
             return await _fail_attempt(client, received, error)
     if returned is None or (isinstance(returned, int) and 200 <= returned <= 599):
         return b"", returned or 204, {}
@@ -193,7 +194,7 @@ async def _fail_attempt(
 ) -> _Response:
     """Use one of the event's attempts. A 500 would look like an outage to the server."""
     log.error("The webhook handler failed event_id=%s", delivery.id, exc_info=error)
-    if client is None:
+    if client is None or "claim_generation" not in delivery.body:
         return b"", 422, {}
     claimed = WorkerDelivery(decode(ClaimedEvent, delivery.body))
     if (action := actions.action_for_error(claimed, error)) is not None:
