@@ -86,7 +86,7 @@ class CreateScheduleRequest(RequestModel):
     coalesce: bool = Field(
         default=True,
         description="Whether an occurrence cancels the schedule's earlier events that are still "
-        "pending, with the reason `superseded`.",
+        "pending, with the reason `superseded`. An event that is running or has an answer stays.",
     )
     event: RecurringPublication = Field(description="The event to publish at every occurrence.")
 

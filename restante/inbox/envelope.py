@@ -50,6 +50,7 @@ class EventOptions:
 
     `parent_id` is the event that a turn settled, if the hops come from it and not from the event
     that `causation_id` names. With `has_asker`, that event waits for this one (see `asks`).
+    `facts` tells a repetition from a change (see `publishing.supersede`).
 
     Only `awaited` changes after publishing. It is set once a request has waited for the outcome.
     """
@@ -59,6 +60,7 @@ class EventOptions:
     parent_id: bytes | None = None
     awaited: bool = False
     has_asker: bool = False
+    facts: str | None = None
 
     def dump(self) -> bytes | None:
         """Serialise the options for storage, or return None if all are at their defaults."""
@@ -71,6 +73,7 @@ class EventOptions:
                 **({} if self.parent_id is None else {"parent": self.parent_id.hex()}),
                 **({"awaited": True} if self.awaited else {}),
                 **({"has_asker": True} if self.has_asker else {}),
+                **({"facts": self.facts} if self.facts else {}),
             }
         )
 
@@ -86,6 +89,7 @@ class EventOptions:
             bytes.fromhex(data["parent"]) if "parent" in data else None,
             "awaited" in data,
             "has_asker" in data,
+            data.get("facts"),
         )
 
 

@@ -28,7 +28,7 @@ from restante.models.questions import Answer, Answerer
 from restante.models.types import not_null
 from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import select_count
 from restante.storage.repeated_select import RepeatedSelect
 
@@ -82,6 +82,7 @@ class CausingEvent(NamedTuple):
     public_id: str
     label: str
     is_outdated: bool  # It has expired, or was cancelled or superseded, perhaps under a lease.
+    is_unread: bool  # It was released with this question, and has not been claimed since.
 
 
 def load_causes(
@@ -110,8 +111,12 @@ def load_causes(
             is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
                 state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
             )
+            is_waiter = event.table == "agent_inbox" and event.row.question_id == question_id
+            is_unread = (
+                is_waiter and format_timestamp(event.row.claimed_at) <= question["created_at"]
+            )
             causes[encode_id(Prefix.EVENT, question_id)] = CausingEvent(
-                question["causation_id"], title or envelope["type"], is_outdated
+                question["causation_id"], title or envelope["type"], is_outdated, is_unread
             )
     return causes
 

@@ -219,7 +219,8 @@ def _build_publication(row: Row[Any]) -> Publication:
     occurrence = (row.schedule_id, row.next_at)
     template = load_template(row)
     title = template.title or make_title(row.name)
-    return replace(template, title=title, supersedes_key=key, occurrence=occurrence)
+    facts = "schedule" if row.coalesces else None  # Every occurrence is a repetition.
+    return replace(template, title=title, supersedes_key=key, facts=facts, occurrence=occurrence)
 
 
 def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:

@@ -125,7 +125,7 @@ class DeliveryBody:
         return value if value and isinstance(value, str) else None
 
     def find(self, pointer: str, *, numbers_as_text: bool = False) -> object:
-        """Return the scalar at a JSON Pointer, or None. A number as text keeps all its digits."""
+        """Return the value at a JSON Pointer, or None. A number as text keeps all its digits."""
         path = JsonPointer(pointer)
         with suppress(JsonPointerException, ValueError):
             value = _walk(self._content, path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ MAX_KEY_LENGTH = 200
 DRAFT_TITLE = re.compile(r"\[?(wip|draft)[]:]", re.IGNORECASE)
 """In Gitea and Forgejo, a draft becomes ready when this is removed from its title."""
 
+_ALERT_FACTS = ("status", "labels", "annotations")
 _GITEA_SCHEMES = (Scheme.GITEA, Scheme.FORGEJO)
 _FORGE_MESSAGE_ENDINGS = ("_comment", "pull_request_review", "pull_request_review_thread")
 _RESULT_MARKER = "<!-- restante:"
@@ -98,6 +100,25 @@ def describe_delivery(
         signed=signed,
         own_message=own_message,
     )
+
+
+def hash_facts(scheme: Scheme, delivery: Delivery, body: DeliveryBody) -> str | None:
+    """Return a hash that stays the same when a provider repeats a delivery, or None if it never does.
+
+    A monitor repeats an alert with new times and measurements, so those do not count.
+    """
+    if not PROVIDERS[scheme].repeats_bodies:
+        return None
+    if not PROVIDERS[scheme].firing_types:
+        return sha256(delivery.type.encode() + body.sha256.digest()).hexdigest()
+    facts = [delivery.type, delivery.title or ""]
+    if isinstance(alerts := body.find("/alerts"), list):
+        facts += sorted(
+            json.dumps([alert.get(name) for name in _ALERT_FACTS], sort_keys=True)
+            for alert in alerts
+            if isinstance(alert, dict)
+        )
+    return sha256(json.dumps(facts).encode()).hexdigest()
 
 
 def _build_type(scheme: Scheme, name: str) -> str:

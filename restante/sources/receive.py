@@ -37,7 +37,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.sources import loops
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import add_count
-from restante.sources.delivery import UNKNOWN_TYPE, Delivery
+from restante.sources.delivery import UNKNOWN_TYPE, Delivery, hash_facts
 from restante.sources.manage import load_receiving_source
 from restante.sources.places import Headers
 from restante.sources.providers import PROVIDERS
@@ -190,6 +190,7 @@ def _publish(
         title=delivery.title,
         ordering_key=delivery.ordering_key,
         supersedes_key=supersedes,
+        facts=hash_facts(source.scheme, delivery, body) if supersedes else None,
     )
     producer = Principal(
         tenant_id=source.tenant_id,

@@ -38,6 +38,7 @@ class Publication:
         occurrence: For the server's own use. The id of a schedule, and the time of its occurrence.
         payload_types_checked: For the server's own use. No payload has a reserved `type`.
         loop_message: For the server's own use. Why the events start in quarantine, as a loop.
+        facts: For the server's own use. An event repeats those with the same `supersedes_key` and facts.
     """
 
     recipients: tuple[bytes, ...]
@@ -65,6 +66,7 @@ class Publication:
     occurrence: tuple[bytes, datetime] | None = None
     payload_types_checked: bool = False
     loop_message: str | None = None
+    facts: str | None = None
 
     @property
     def payloads(self) -> tuple[bytes, ...]:
@@ -122,9 +124,9 @@ class Publication:
 
     def options(self, backoff: tuple[float, float] | None, parent_id: bytes | None) -> bytes | None:
         """Serialise the event's `EventOptions`, or return None for the defaults."""
-        if backoff is None and not self.report and parent_id is None:
+        if backoff is None and not self.report and parent_id is None and self.facts is None:
             return None
-        return EventOptions(backoff, self.report, parent_id).dump()
+        return EventOptions(backoff, self.report, parent_id, facts=self.facts).dump()
 
     def envelope_key(self) -> tuple[object, ...]:
         """Return the fields of the envelope. Publications with equal keys can share one."""

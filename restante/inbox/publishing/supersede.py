@@ -5,6 +5,9 @@ marked so that it is not retried. Quarantined events stay, and an event that sta
 cancels nothing. The work happens in the transaction that publishes the newer event, while it holds
 the lock of the inbox row. Of two concurrent publishes, the one that commits last therefore wins.
 
+An event with the same `facts` as an earlier one only repeats it, like a schedule's next occurrence
+or an unchanged alert. It leaves that event alone if work or an answer would be lost.
+
 Lock order: inbox rows, then the ordering keys of the older and newer events together, then events.
 """
 
@@ -18,8 +21,17 @@ from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from restante.inbox import locks, ordering, rows, transitions
+from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.publication import NewEvent
-from restante.lifecycle import SUPERSEDED, State, Trigger, effective_state
+from restante.lifecycle import (
+    FINAL_STATES,
+    SUPERSEDED,
+    ClaimEnd,
+    LockedEvent,
+    State,
+    Trigger,
+    effective_state,
+)
 from restante.models.inbox import InboxEvent, ScheduledEvent, SupersedeKey
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows, insert_many
@@ -57,7 +69,7 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
         now: The database's time.
     """
     older = _lock_links(session, {_get_key(event) for event in newer if not event.quarantined})
-    _supersede(session, older, ordering.key_ids(newer))
+    _supersede(session, older, newer)
     insert_many(
         session,
         SupersedeKey,
@@ -79,7 +91,7 @@ def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> No
     last = set({_get_key(event): event.event_id for event in newer}.values())
     older = [event for event in newer if event.event_id not in last]
     links = _lock_links(session, {_get_key(event) for event in older})
-    _supersede(session, [link for link in links if link.event_id not in last], set())
+    _supersede(session, [link for link in links if link.event_id not in last], ())
     for event in older:
         if event.published is not None:
             event.published.state = State.CANCELLED
@@ -125,16 +137,23 @@ def _lock_links(session: Session, keys: Collection[_SupersedeKey]) -> list[_Link
     return [link for links in found for link in links]
 
 
-def _supersede(
-    session: Session, links: Sequence[_LinkRow], newer_key_ids: set[ordering.OrderingKeyId]
-) -> None:
+def _supersede(session: Session, links: Sequence[_LinkRow], newer: Sequence[NewEvent]) -> None:
     """Cancel or mark the linked events, and delete the links of those that cannot run again."""
     if not links:
         return
     event_ids, key_ids = {link.event_id for link in links}, ordering.key_ids(links)
+    newer_key_ids = ordering.key_ids(newer)
     keys = ordering.lock_keys(session, key_ids | newer_key_ids, has_inboxes=True) if key_ids else {}
     events = locks.lock_rows_by_id(session, event_ids) | locks.lock_scheduled(session, event_ids)
-    locked = locks.LockedEvents(events, keys, database_now(session))
+    now = database_now(session)
+    facts = {_get_key(event): EventOptions.load(event.options).facts for event in newer}
+    for link in links:
+        older = events.get(link.event_id)
+        key = _SupersedeKey(link.recipient_id, link.project_id, link.supersedes)
+        if older and _is_repeated(older, facts.get(key)) and _has_progress(session, older, now):
+            del events[link.event_id]
+            event_ids.remove(link.event_id)
+    locked = locks.LockedEvents(events, keys, now)
     transitions.apply_trigger(session, locked, Trigger.SUPERSEDE, note=SUPERSEDED)
     for row in events.values():
         if effective_state(row, locked.now) in (State.CLAIMED, State.QUARANTINED):
@@ -144,6 +163,30 @@ def _supersede(
     for link in links:
         if link.event_id in event_ids:
             _DELETE_LINK.defer(session, link._asdict())
+
+
+def _is_repeated(older: LockedEvent, new_facts: str | None) -> bool:
+    """Return whether a new event has facts, and they are not known to differ from an older one's."""
+    return new_facts is not None and EventOptions.load(older.options).facts in (None, new_facts)
+
+
+def _has_progress(session: Session, event: LockedEvent, now: datetime) -> bool:
+    """Return whether an event, or a question that it depends on, is running or has an answer."""
+    while (state := effective_state(event, now)) not in FINAL_STATES:
+        is_unsettled = (
+            event.state == State.CLAIMED or event.claim_ended_by == ClaimEnd.LEASE_EXPIRED
+        )
+        may_be_asleep = event.resumable and is_unsettled
+        has_earlier_answer = event.asks > 1
+        if state is State.CLAIMED or may_be_asleep or has_earlier_answer:
+            return True
+        if event.question_id is None:
+            return False
+        question = locks.lock_by_id(session, [event.question_id]).rows.get(event.question_id)
+        if question is None or question.state == State.COMPLETED:  # It is None once archived.
+            return True
+        event = question
+    return False
 
 
 _LOCK_LINKS = CompiledStatement(

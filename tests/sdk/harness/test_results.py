@@ -440,13 +440,11 @@ def test_result_of_a_superseded_event_is_not_posted(station: Workstation, lease:
     assert read_lines(station, "posts") == ["Draft"]
 
 
-@pytest.mark.parametrize(("schedule", "is_asked"), [(Mock(), True), (None, False), (None, True)])
-def test_superseding_stops_no_schedule_and_no_ordinary_handler(
-    schedule: Mock | None, *, is_asked: bool
-) -> None:
-    event = Mock(schedule=schedule, lease_remaining_ms=1000, claim_generation=1, attempts=1)
+@pytest.mark.parametrize("is_asked", [True, False])
+def test_superseding_stops_no_ordinary_handler(*, is_asked: bool) -> None:
+    event = Mock(lease_remaining_ms=1000, claim_generation=1, attempts=1)
     delivery, client = WorkerDelivery(event), Mock()
     delivery.stops_if_superseded = is_asked
     client.with_options().renew = AsyncMock(return_value=Mock(raw={"superseded": True}))
     asyncio.run(LeaseRenewer(client, MagicMock(), consumer="a", lease_seconds=60).renew(delivery))
-    assert delivery.stopped == (is_asked and not schedule)
+    assert delivery.stopped == is_asked

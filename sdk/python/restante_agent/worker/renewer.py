@@ -248,8 +248,7 @@ class LeaseRenewer:
         with self._state.changed:
             self._state.leases.extend(delivery, since=since, remaining_seconds=seconds)
             self._state.changed.notify_all()
-        # A run that takes longer than its schedule's interval would never finish.
-        may_stop = delivery.stops_if_superseded and not delivery.event.schedule
-        if result.get("cancel_requested") or (may_stop and result.get("superseded")):
+        is_replaced = delivery.stops_if_superseded and result.get("superseded")
+        if result.get("cancel_requested") or is_replaced:
             delivery.stop(StopReason.CANCEL_REQUESTED)
         delivery.renewed_at = since

@@ -6,6 +6,7 @@ import pytest
 
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.console.support.questions import ask, reply
+from tests.blueprints.support import asks
 from tests.blueprints.support.world import Caller, World
 
 DRAFT = {"text": "Post?", "proposal": "A private draft"}
@@ -76,3 +77,25 @@ def test_erasing_an_event_erases_its_listeners_questions(
     for question_id in (answered, waiting, planted):
         page = person.get(f"/questions/{question_id}").text
         assert ("private draft" in page) is (question_id == planted)
+
+
+@pytest.mark.parametrize(
+    ("action", "warning"),
+    [(None, "was not used"), ("release", "may not have been used"), ("ack", None)],
+)
+def test_question_says_if_its_answer_was_not_used(
+    alice: Caller,
+    bob: Caller,
+    approvals: Caller,
+    person: Browser,
+    action: str | None,
+    warning: str | None,
+) -> None:
+    question_id = asks.ask(bob, asks.start(alice, bob, supersedes_key="pr-2"), approvals)
+    reply(person, question_id)
+    assert "This answer" not in person.get(f"/questions/{question_id}").text
+    if action:
+        asks.settle(bob, action, bob.claim()[0])
+    alice.publish(bob, supersedes_key="pr-2")
+    page = person.get(f"/questions/{question_id}").text
+    assert f"This answer {warning}" in page if warning else "This answer" not in page

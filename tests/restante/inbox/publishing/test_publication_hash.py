@@ -16,6 +16,7 @@ from restante.inbox.publishing.publication import Publication
 PLAIN = Publication(recipients=(b"r",), project="p", type="t", payload=b"{}")
 OTHER_VALUES: dict[str, Any] = {
     "loop_message": "A loop.",
+    "facts": "x",
     "project": "q",
     "type": "u",
     "payload": b'{"a":1}',
