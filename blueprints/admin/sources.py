@@ -74,7 +74,8 @@ class SourceOptions(BaseModel):
         default=False, description="Publish a Slack app's own messages and GitHub bots' comments."
     )
     allow_loops: bool = Field(
-        default=False, description="Never delay or quarantine deliveries that look like a loop."
+        default=False,
+        description="Never delay or quarantine deliveries that look like a loop in one issue or pull request.",
     )
     supersede_types: list[str] | None = Field(
         default_factory=list,

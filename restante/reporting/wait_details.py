@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -15,7 +16,7 @@ from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
 from restante.inbox import failures, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.models.accounts import Client
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, OrderingKey
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import list_answerers
@@ -29,6 +30,7 @@ class WaitDetails:
     """The cause of the wait of a group's first event. Each reason sets only what it needs.
 
     Attributes:
+        may_be_loop: The loop limit has scheduled the event, because a source itself never does.
         other: The question, or the head of the ordering key.
         asked: The inbox that has the question.
         answerers: The email addresses of the members who can answer it.
@@ -38,6 +40,7 @@ class WaitDetails:
     """
 
     wait: Wait
+    may_be_loop: bool = False
     other: EventSummary | None = None
     asked: Client | None = None
     answerers: Sequence[str] = ()
@@ -51,6 +54,9 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
     """Return the details of a wait in one of the tenant's inboxes."""
     details, event, agent = WaitDetails(wait), wait.first, wait.facts.agent
     match wait.reason:
+        case WaitReason.SCHEDULE:
+            producer = orjson.loads(event.envelope)["producer"]
+            details.may_be_loop = producer["kind"] == PrincipalKind.SOURCE
         case WaitReason.ANSWER:
             question = rows.get_event(session, event.question_id, without=CONTENT_COLUMNS)
             details.other = summarize_event(question, wait.facts.summary.now)

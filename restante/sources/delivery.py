@@ -43,6 +43,7 @@ class Delivery:
         type: The event type, with the scheme's prefix.
         id: The provider's ID for the delivery.
         actions: Names such as `opened`, which a type pattern can add to the type.
+        issue: The issue or pull request that the delivery is about.
         changed_at: When the subject last changed, by the provider's clock (naive UTC).
         signed: Whether a signature verified the request, and not only a token.
         challenge: The text to send back, if the request only verifies the URL.
@@ -54,6 +55,7 @@ class Delivery:
     actions: tuple[str, ...] = ()
     title: str | None = None
     ordering_key: str | None = None
+    issue: str | None = None
     changed_at: datetime | None = None
     signed: bool = True
     challenge: str | None = None
@@ -96,6 +98,7 @@ def describe_delivery(
         actions=tuple(actions),
         title=make_title(title or ""),
         ordering_key=key,
+        issue=read(*provider.issues),
         changed_at=_parse_time(read(provider.changed_at_from) or ""),
         signed=signed,
         own_message=own_message,

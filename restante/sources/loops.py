@@ -1,9 +1,9 @@
-"""Stop an agent that answers its own messages through a provider.
+"""Stop an agent that answers its own messages in an issue or a pull request.
 
 A provider does not say what caused a delivery. So a delivery counts as a round if it closely follows
-a run for the same source and ordering key. Deliveries without a key count together.
+a run for the same issue. Other deliveries are not counted, because every steady source has such rounds.
 
-A busy source has such rounds too, but only a loop ends when the agent is idle. After 50 deliveries,
+A busy issue has them too, but only a loop ends when the agent is idle. After 50 deliveries,
 new events are therefore delayed. A delivery that arrives although the agent has been idle ends the
 delay and the count. If a short and then a long delay pass without one, further events start in
 quarantine.
@@ -31,8 +31,8 @@ from restante.storage.clock import database_now, to_unix_time
 MAX_DELIVERIES, MIN_ROUNDS, MAX_DELAYS = 50, 10, 2
 ECHO_SECONDS = 900
 """How long after a run a delivery can be its echo."""
-MIN_ROUND_SECONDS, MIN_KEYED_ROUND_SECONDS = 2, 10
-"""A key is rarely this busy without a loop, so its echoes get more time to end."""
+MIN_ROUND_SECONDS = 10
+"""Faster rounds count as this long, so that late echoes have time to end."""
 DELAY_ROUNDS, IDLE_ROUNDS, LATE_ROUNDS = 10, 3, 30
 """In mean rounds: a delay, and the idle time that rules out an echo during it and after it."""
 BUSY_DELIVERIES = 10
@@ -53,7 +53,7 @@ _FAILURE = (
 
 @dataclass(slots=True)
 class _Chain:
-    """The recent deliveries with one key. Its times are Unix times, except for `delayed_until`.
+    """The recent deliveries about one issue. Its times are Unix times, except for `delayed_until`.
 
     Attributes:
         events: For each open event's ID in hex, whether its run has been counted.
@@ -78,32 +78,30 @@ class _Chain:
         """The mean length of a round."""
         return max(MIN_ROUND_SECONDS, self.seconds / max(1, self.rounds))
 
-    def may_be_echo(self, at: float, round_seconds: float, *, is_round: bool) -> bool:
+    def may_be_echo(self, at: float, *, is_round: bool) -> bool:
         """Return whether the last run is recent enough to have caused a delivery."""
         expects_silence = self.delayed or self.delays > MAX_DELAYS or not is_round
-        longest = round_seconds * (IDLE_ROUNDS if expects_silence else LATE_ROUNDS)
+        longest = self.mean_seconds * (IDLE_ROUNDS if expects_silence else LATE_ROUNDS)
         return abs(at - self.ran_at) <= min(ECHO_SECONDS, longest if self.delays else ECHO_SECONDS)
 
-    def choose_delay(self, round_seconds: float) -> float:
+    def choose_delay(self) -> float:
         """Return the next delay in seconds. The second outlasts any gap that counts as a round."""
         # The agent is idle only after it has handled the events that are waiting already.
         backlog = 2 * self.mean_seconds * list(self.events.values()).count(False)
-        return backlog + max(DELAY_ROUNDS * round_seconds, ECHO_SECONDS if self.delays else 0)
+        return backlog + max(DELAY_ROUNDS * self.mean_seconds, ECHO_SECONDS if self.delays else 0)
 
 
 def publish_unless_looping(
-    session: Session, source: Principal, publication: Publication
+    session: Session, source: Principal, publication: Publication, issue: str
 ) -> list[Published]:
     """Publish a delivery's events. They are delayed or quarantined if they may continue a loop."""
-    key = f"loop:{publication.ordering_key or ''}"
+    key = f"loop:{issue}"
     chain, now = _Chain(**lock_value(session, source, key) or {}), database_now(session)
     until = datetime.fromisoformat(chain.delayed_until) if chain.delayed_until else None
     at, is_delayed = to_unix_time(now), until is not None and until > now
     is_round = _count_runs(session, chain, now)
-    shortest = MIN_KEYED_ROUND_SECONDS if publication.ordering_key else MIN_ROUND_SECONDS
-    round_seconds = max(shortest, chain.mean_seconds)
     chain.delayed = chain.delayed + 1 if is_delayed else 0
-    if not chain.may_be_echo(at, round_seconds, is_round=is_round):
+    if not chain.may_be_echo(at, is_round=is_round):
         is_busy = chain.delayed >= BUSY_DELIVERIES
         chain = _Chain(chain.events, min(chain.ran_at, at), busy_until=at + ECHO_SECONDS * is_busy)
         is_delayed = False
@@ -118,7 +116,7 @@ def publish_unless_looping(
     is_suspect = chain.deliveries >= MAX_DELIVERIES and chain.rounds >= MIN_ROUNDS
     if is_suspect and is_round and not is_delayed and at >= chain.busy_until:
         longest = min(MAX_DELAY_SECONDS, context(session).limits.max_delay_days * 86_400)
-        until = now + timedelta(seconds=min(longest, chain.choose_delay(round_seconds)))
+        until = now + timedelta(seconds=min(longest, chain.choose_delay()))
         chain.delays += 1
     if chain.delays > MAX_DELAYS:
         publication, until = replace(publication, loop_message=_FAILURE), None

@@ -27,6 +27,7 @@ class Provider:
         changed_at_from: The place of the time at which a pull request last changed.
         titles: The places of the title. The first that has a value is used.
         ordering_keys: The places of the default ordering key, likewise.
+        issues: The places of the issue or pull request, likewise. Only those can have a loop.
         type_names: Replacements for types that are hard to read.
         push_types: The patterns of the deliveries that make a waiting review needless.
         firing_types: The patterns of the alerts that a monitor repeats. They supersede by default.
@@ -44,6 +45,7 @@ class Provider:
     changed_at_from: str | None = None
     titles: tuple[str, ...] = ()
     ordering_keys: tuple[str, ...] = ()
+    issues: tuple[str, ...] = ()
     type_names: Mapping[str, str] = field(default_factory=dict)
     push_types: tuple[str, ...] = ()
     firing_types: tuple[str, ...] = ()
@@ -56,6 +58,16 @@ _NUMBER = "#{/pull_request/number|/issue/number|/discussion/number|/number}"
 _SUBJECT = _NUMBER + " {/pull_request/title|/issue/title|/discussion/title}"
 _CHANGED = ("pull_request.opened", "pull_request.reopened", "pull_request.closed")
 _GITLAB_CHANGES = ("open", "reopen", "push", "close", "merge")
+_GITHUB_ISSUES = ("{/repository/full_name}" + _NUMBER, "{/pull_request/html_url|/issue/html_url}")
+_GITLAB_ISSUES = (
+    "gitlab:{/merge_request/target_project_id}!{/merge_request/iid}",
+    "gitlab:{/object_attributes/target_project_id}!{/object_attributes/iid}",
+    "gitlab:{/issue/project_id|/object_attributes/project_id}#{/issue/iid|/object_attributes/iid}",
+    "{/merge_request/url|/issue/url}",
+)
+_BITBUCKET_PULL_REQUEST = (
+    "{/repository/full_name|/pullRequest/toRef/repository/id}#{/pullrequest/id|/pullRequest/id}"
+)
 
 # https://docs.github.com/en/webhooks/webhook-events-and-payloads
 _GITHUB = Provider(
@@ -71,7 +83,8 @@ _GITHUB = Provider(
         "{/release/tag_name|/workflow_run/name|/check_run/name|/ref} in {/repository/full_name}",
         "{/repository/full_name|/organization/login|/sender/login}",
     ),
-    ordering_keys=("{/repository/full_name}" + _NUMBER, "{/pull_request/html_url|/issue/html_url}"),
+    ordering_keys=_GITHUB_ISSUES,
+    issues=_GITHUB_ISSUES,
     push_types=(*_CHANGED, "pull_request.synchronize", "pull_request.ready_for_review"),
 )
 # https://docs.gitea.com/usage/webhooks
@@ -116,12 +129,8 @@ PROVIDERS = {
             "{/build_name|/tag|/ref} in {/project/path_with_namespace|/project_name}",
             "{/object_attributes/title|/project/path_with_namespace}",
         ),
-        ordering_keys=(
-            "gitlab:{/merge_request/target_project_id}!{/merge_request/iid}",
-            "gitlab:{/object_attributes/target_project_id}!{/object_attributes/iid}",
-            "gitlab:{/issue/project_id|/object_attributes/project_id}#{/issue/iid|/object_attributes/iid}",
-            "{/merge_request/url|/issue/url|/object_attributes/url}",
-        ),
+        ordering_keys=(*_GITLAB_ISSUES, "{/object_attributes/url}"),
+        issues=_GITLAB_ISSUES,
         push_types=tuple(f"merge_request.{action}" for action in _GITLAB_CHANGES),
         repeats_bodies=True,
     ),
@@ -142,9 +151,8 @@ PROVIDERS = {
             "Push to {/push/changes/0/new/name|/changes/0/ref/displayId}",
             "{/issue/title|/repository/full_name|/repository/name}",
         ),
-        ordering_keys=(
-            "{/repository/full_name|/pullRequest/toRef/repository/id}#{/pullrequest/id|/pullRequest/id}",
-        ),
+        ordering_keys=(_BITBUCKET_PULL_REQUEST,),
+        issues=(_BITBUCKET_PULL_REQUEST, "{/repository/full_name} issue {/issue/id}"),
         push_types=(
             *(f"pullrequest:{a}" for a in ("created", "updated", "fulfilled", "rejected")),
             *(f"pr:{a}" for a in ("opened", "from_ref_updated", "merged", "declined")),
@@ -164,6 +172,7 @@ PROVIDERS = {
             "{/data/title|/data/name|/data/body}",
         ),
         ordering_keys=("{/data/issueId|/data/id|/issueData/id|/agentSession/issueId}",),
+        issues=("{/data/issueId|/data/identifier|/issueData/id|/agentSession/issueId}",),
         issues_secret=True,
     ),
     # https://developer.atlassian.com/cloud/jira/platform/webhooks/
@@ -174,6 +183,7 @@ PROVIDERS = {
         id_from="X-Atlassian-Webhook-Identifier",
         titles=("{/issue/key} {/issue/fields/summary}", "{/issue/key|/sprint/name|/version/name}"),
         ordering_keys=("/issue/key",),
+        issues=("/issue/key",),
     ),
     # https://docs.sentry.io/integrations/integration-platform/webhooks/
     "sentry": Provider(

@@ -202,10 +202,10 @@ def _publish(
         signed=delivery.signed,
     )
     try:
-        if source.allow_loops:
+        if source.allow_loops or delivery.issue is None:
             events = publish(session, producer, [publication])
         else:
-            events = loops.publish_unless_looping(session, producer, publication)
+            events = loops.publish_unless_looping(session, producer, publication, delivery.issue)
     except RecipientRefused:
         raise RetryTransaction from None  # A recipient has just lost access. The retry skips it.
     write_events(session)

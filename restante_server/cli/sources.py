@@ -71,7 +71,8 @@ setting_options = base.combine_options(
     click.option(
         "--allow-loops/--stop-loops",
         default=None,
-        help="Whether an agent may answer its own messages without end. Loops are stopped by default.",
+        help="Whether an agent may answer its own messages in an issue or pull request "
+        "without end. Such loops are stopped by default.",
     ),
     click.option(
         "--supersede-type",

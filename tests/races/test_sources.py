@@ -15,7 +15,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.models.accounts import GrantedScope
 from restante.models.sources import Outcome, Scheme, Source
 from restante.permissions.scopes import TenantScope
-from restante.sources import loops, manage, receive
+from restante.sources import manage, receive
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import add_count
 from restante.sources.delivery import Delivery
@@ -108,7 +108,7 @@ def test_recipient_that_just_lost_the_project_is_skipped(
     other = inbox.tenant.agent()
     source = inbox.run(creating(inbox, other))
     revoke = delete(GrantedScope).where(GrantedScope.principal_id == other.id)
-    with stop_before(monkeypatch, loops, "publish") as stop:
+    with stop_before(monkeypatch, receive, "publish") as stop:
         delivery = Player(inbox.database, delivering(source))
         stop.wait_until_reached()
         inbox.run(lambda s: s.execute(revoke))

@@ -63,10 +63,12 @@ class Gitea:
             return httpx2.get(f"{self.url}/api/healthz", trust_env=False).is_success
         return False
 
-    def create_repository(self, webhook: dict[str, str], *, private: bool) -> None:
+    def create_repository(
+        self, webhook: dict[str, str], *, private: bool, event: str = "pull_request"
+    ) -> None:
         self.call("POST", "/user/repos", name=REPOSITORY, auto_init=True, private=private)
         self.call("PUT", f"{API}/collaborators/teammate", permission="write")
-        hook = {"type": "gitea", "active": True, "events": ["pull_request"], "config": webhook}
+        hook = {"type": "gitea", "active": True, "events": [event], "config": webhook}
         self.call("POST", f"{API}/hooks", OWNER, **hook)
 
     def create_token(self) -> str:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.sources import Sender, build_body, create_sender
+from tests.blueprints.console.support.browser import make_member, signed_in
+from tests.blueprints.support.sources import SECRET, Sender, build_body, create_sender
 from tests.blueprints.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
@@ -24,9 +24,11 @@ class Conversation:
     delivered: list[str] = field(default_factory=list)
     handled: list[str] = field(default_factory=list)
 
-    def deliver(self, count: int = 1, key: object = "issue") -> None:
+    def deliver(self, count: int = 1, issue: int = 1) -> None:
         for _ in range(count):
-            body = build_body(len(self.delivered), key=key)
+            body = build_body(
+                len(self.delivered), issue={"number": issue}, repository={"full_name": "acme/shop"}
+            )
             self.delivered += self.sender.send(body).json["event_ids"]
 
     def wait(self, seconds: float) -> None:
@@ -48,21 +50,26 @@ class Conversation:
         return [event["event_id"] for event in events if event["status"] == "quarantined"]
 
 
-@pytest.fixture(params=["/key", pytest.param(None, marks=pytest.mark.slow)])
-def talk(world: World, alice: Caller, request: pytest.FixtureRequest) -> Conversation:
-    return Conversation(create_sender(world, "stripe", ordering_key_pointer=request.param), alice)
+@pytest.fixture
+def talk(world: World, alice: Caller) -> Conversation:
+    return Conversation(create_sender(world), alice)
 
 
 @pytest.mark.all_databases
 @pytest.mark.usefixtures("database")
 def test_loop_ends_in_quarantine_and_the_console_says_why(world: World, talk: Conversation) -> None:
     talk.deliver()
-    for _ in range(70):
+    while talk.handle(replies=1):
+        assert len(talk.handled) <= 60
+    member = make_member(world, role=Role.TENANT_ADMIN)
+    for path in (f"/events/{talk.delivered[-1]}", f"/inboxes/{talk.agent.id}"):
+        assert "its own messages" in signed_in(world, member).get(path).text
+    for _ in range(20):
         if not talk.handle(replies=1):
             talk.wait(1200)
     assert 50 <= len(talk.handled) <= 60
     assert talk.handled + talk.list_quarantined() == talk.delivered
-    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser = signed_in(world, member)
     for path in (f"/events/{talk.delivered[-1]}", f"/sources/{talk.sender.source_id}"):
         assert "its own messages" in browser.get(path).text
     talk.deliver()  # A person writes again.
@@ -127,8 +134,7 @@ def test_source_that_slows_down_is_no_loop(talk: Conversation, gap: int) -> None
 
 
 @pytest.mark.slow
-def test_late_second_reply_does_not_hide_a_loop(world: World, alice: Caller) -> None:
-    talk = Conversation(create_sender(world, "stripe", ordering_key_pointer="/key"), alice)
+def test_late_second_reply_does_not_hide_a_loop(talk: Conversation) -> None:
     talk.deliver()
     for _ in range(8):
         runs = sum(talk.handle(replies=1) for _ in range(10))
@@ -151,13 +157,28 @@ def test_single_deliveries_after_a_burst_are_no_loop(talk: Conversation) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["offline", "hourly", "skipped", "allowed", "other keys"])
+@pytest.mark.parametrize("kind", ["offline", "hourly", "skipped", "allowed", "other issues"])
 def test_other_traffic_is_never_delayed(world: World, alice: Caller, kind: str) -> None:
-    talk = Conversation(create_sender(world, "stripe", ordering_key_pointer="/key"), alice)
+    talk = Conversation(create_sender(world, ordering_key_pointer="/repository/full_name"), alice)
     if kind == "allowed":
         talk.sender.update(allow_loops=True)
     talk.deliver(70 if kind == "offline" else 0)
     for number in range(70):
-        talk.deliver(kind != "offline", key=number if kind == "other keys" else "issue")
+        talk.deliver(kind != "offline", issue=number if kind == "other issues" else 1)
         assert talk.handle(run={"skipped": kind == "skipped"})
         talk.wait(3600 if kind == "hourly" else 1)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "pointer"),
+    [("stripe", None), ("stripe", "/groupKey"), ("github", None), ("alertmanager", None)],
+)
+def test_steady_deliveries_about_no_issue_are_never_delayed(
+    world: World, alice: Caller, scheme: str, pointer: str | None
+) -> None:
+    talk = Conversation(create_sender(world, scheme, ordering_key_pointer=pointer), alice)
+    for number in range(55):
+        body = build_body(number, groupKey="disks", status="firing")
+        talk.sender.deliver(body, {"Authorization": SECRET})
+        assert talk.handle()
+        talk.wait(5)
