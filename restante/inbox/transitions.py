@@ -238,11 +238,16 @@ def end_wait(
     result: bytes | None = None,
     answered_by: AnsweredBy | None = None,
 ) -> None:
-    """Give a question's outcome to the event that still waits for it, and make that claimable."""
+    """Give a question's outcome to its asker, and make the asker claimable if it still waits.
+
+    A question ends again after a quarantine. The new outcome then replaces the earlier one.
+    """
     asker, now = asks.lock_asker(session, question_id, envelope), database_now(session)
-    change = decide(asker, Trigger.ANSWER, now) if asker else None
+    if asker is None or asker.state in FINAL_STATES:
+        return
+    asks.save_answer(session, asker, envelope, state, result, answered_by)
+    change = decide(asker, Trigger.ANSWER, now)
     if change and change.trigger is Trigger.ANSWER:  # An expired asker is left to its timer.
-        asks.save_answer(session, change.row, envelope, state, result, answered_by)
         change_states(session, [change], {}, now)
 
 

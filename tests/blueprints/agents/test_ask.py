@@ -134,6 +134,26 @@ def test_answer_stays_through_retry_takeover_and_redrive_until_the_next_question
     assert alice.claim()[0]["answer"] == event["answer"] | {"event_id": second_id, "result": "no"}
 
 
+@pytest.mark.parametrize("action", [None, "renew", "release", "reject"])
+def test_answer_follows_a_redriven_question(
+    world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller, action: str | None
+) -> None:
+    question_id = ask(alice, event := start(ci, alice), bob)
+    settle(bob, "reject", bob.claim()[0], **WHY)
+    if action:
+        fields = {"renew": {}, "release": {"delay_seconds": 600}, "reject": WHY}[action]
+        assert settle(alice, action, alice.claim()[0], **fields).status_code == 200
+    redrive(world, admin, question_id)
+    answer(bob, 42)
+    if action:
+        assert alice.claim() == []
+    if action == "reject":
+        redrive(world, admin, event["event_id"])
+    run_timers(world, 3600)
+    found = alice.claim()[0]["answer"]
+    assert (found["status"], found["result"]) == ("completed", 42)
+
+
 def test_late_end_of_an_earlier_question_does_not_end_the_wait(
     world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller
 ) -> None:

@@ -273,6 +273,9 @@ class Events:
             if question := event.question:
                 event.question = None
                 self.withdraw(question)
+            for asker in self.find(*ACTIVE, "quarantined"):
+                if asker.answer and asker.answer[0] == event.name and not event.report_at:
+                    asker.answer = event.name, event.status
             for asker in [other for other in self.find("pending") if other.question is event]:
                 if not event.report_at and not self.has_passed(asker.expires):
                     asker.question, asker.answer = None, (event.name, event.status)
