@@ -207,7 +207,10 @@ class AckRequest(LeaseRequest):
 
 
 class Question(AddressedPublication):
-    """An event that the released event waits for. By default, it expires after seven days."""
+    """An event that the released event waits for. By default, it expires after seven days.
+
+    It cannot have an `idempotency_key` or an `ordering_key`.
+    """
 
     recipients: Annotated[list[fields.AgentAddress], Field(min_length=1, max_length=1)] = Field(
         description="The name or ID of one question inbox or agent."
@@ -223,6 +226,12 @@ class Question(AddressedPublication):
         if self.idempotency_key is not None:
             problem = "is not needed, because a repeated release asks nothing. Remove it."
             raise ValidationFailed.at("/ask/idempotency_key", problem)
+        if self.ordering_key is not None:
+            problem = (
+                "is not allowed, because the question could be queued behind an event that waits "
+                "for it. Remove it. The released event keeps its own ordering key."
+            )
+            raise ValidationFailed.at("/ask/ordering_key", problem)
         if self.causation_id not in (None, encode_id(Prefix.EVENT, release.event_id)):
             problem = "must be the ID of the released event. Remove it."
             raise ValidationFailed.at("/ask/causation_id", problem)

@@ -74,7 +74,7 @@ export class Release {
  * then gets it again with `delivery.answer`. By default, the question is in the event's project and expires in 7 days.
  */
 export class Ask extends Release {
-  constructor(to: string, payload: wire.JsonObject, fields?: PublishOptions);
+  constructor(to: string, payload: wire.JsonObject, fields?: Omit<PublishOptions, "orderingKey" | "idempotencyKey">);
 }
 /** Moves the event to quarantine (the dead-letter queue). `reason` is truncated to 2,000 characters. */
 export class Reject {

@@ -166,7 +166,7 @@ def test_late_end_of_an_earlier_question_does_not_end_the_wait(
     assert alice.claim() == []
 
 
-@pytest.mark.parametrize("fields", [{}, {"delay_seconds": DAY}, {"ordering_key": "q"}])
+@pytest.mark.parametrize("fields", [{}, {"delay_seconds": DAY}])
 @pytest.mark.parametrize("end", ["cancelled", "superseded", "expired", "erased"])
 def test_end_of_the_event_cancels_its_question(
     world: World,
@@ -268,6 +268,7 @@ def test_only_its_own_question_ends_a_wait(
         ({"type": "delivery_report"}, "/ask/type"),
         ({"expires_at": "2020-01-01T00:00:00Z"}, "/ask/expires_at"),
         ({"idempotency_key": "k"}, "/ask/idempotency_key"),
+        ({"ordering_key": "k"}, "/ask/ordering_key"),
         ({"causation_id": "other"}, "/ask/causation_id"),
     ],
 )

@@ -120,8 +120,8 @@ class Ask(Exception):
     Args:
         to: The name or ID of an agent or a question inbox, or a whole `Publication`.
         payload: A JSON object, dataclass or Pydantic model.
-        **fields: Other fields of a `Publication`. By default, the question is in the event's
-            project and expires after seven days.
+        **fields: Other fields of a `Publication`, except `ordering_key` and `idempotency_key`. By
+            default, the question is in the event's project and expires after seven days.
 
     Raises:
         TypeError: A field is unknown, or the payload is not a JSON object.
