@@ -24,7 +24,7 @@ from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.inbox import locks, rows, timeline, timers, transitions
+from restante.inbox import locks, retention, rows, timeline, timers, transitions
 from restante.inbox.answers import build_answered_by
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.kept_payloads import load_kept_payload
@@ -166,7 +166,7 @@ def read_question(session: Session, person: Member, event_id: bytes | None) -> Q
         envelope=envelope,
         conversation_id=get_conversation_id(session, event.event_id, envelope),
         available_at=getattr(row, "not_before", None) or row.available_at,
-        expires_at=row.expires_at,
+        expires_at=retention.find_expiry(session, row),
         # An erased scheduled event has the payload `null`.
         content=None if payload in (None, b"null") else parse_question(payload, envelope),
         answer=recorded,

@@ -16,7 +16,7 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import indexes, rows
+from restante.inbox import indexes, retention, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.lifecycle import State, effective_state
@@ -141,9 +141,14 @@ def list_deadlines(
     session: Session, person: Member, now: datetime, *, limit: int
 ) -> list[QuestionDeadline]:
     """Return up to `limit` of a member's open questions, with one query that takes no locks."""
-    query = _OPEN.add_columns(InboxEvent.expires_at, Client.name)
+    query = _OPEN.add_columns(InboxEvent.expires_at, InboxEvent.redriven, Client.name)
     values = {"member": person.id, "now": now, "limit": limit}
-    return [QuestionDeadline(*row) for row in session.execute(query, values)]
+    return [
+        QuestionDeadline(
+            row.available_at, row.event_id, retention.find_expiry(session, row), row.name
+        )
+        for row in session.execute(query, values)
+    ]
 
 
 def sum_inbox_heads(session: Session, person: Member) -> int:
@@ -183,7 +188,7 @@ def list_open(
         queue = [item for item in queue if item > after]
     page, next_token = pagination.paginate(session, key, queue, limit, list)
     events = rows.load_events(session, [item.event_id for item in page]).values()
-    questions = [_build_open(event) for event in events if event.row.payload is not None]
+    questions = [_build_open(session, event) for event in events if event.row.payload is not None]
     return pagination.Page(questions, next_token)
 
 
@@ -275,14 +280,14 @@ _COUNT_OPEN = select_count(_OPEN)
 _OPEN_IN_INBOX = RepeatedSelect(_OPEN.where(Answerer.agent_id == bindparam("agent")))
 
 
-def _build_open(event: rows.LocatedEvent) -> OpenQuestion:
+def _build_open(session: Session, event: rows.LocatedEvent) -> OpenQuestion:
     return OpenQuestion(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         recipient_id=event.recipient_id,
         envelope=orjson.loads(event.row.envelope),
         payload=event.row.payload,
         available_at=event.row.available_at,
-        expires_at=event.row.expires_at,
+        expires_at=retention.find_expiry(session, event.row),
     )
 
 

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.inbox import asks, transitions
+from restante.inbox import asks, retention, transitions
 from restante.inbox.envelope import EventOptions
 from restante.inbox.leasing import fence
 from restante.inbox.leasing.settle import Release, SettleResult, settle_one
@@ -52,6 +52,9 @@ def ask_and_wait(
         batch = prepare_batch(session, agent, [_add_defaults(agent, release, event.project_id)])
     (question,) = batch.events
     question.options = replace(EventOptions.load(question.options), has_asker=True).dump()
+    deadline = retention.find_expiry(session, event.row)
+    if deadline and deadline > question.available_at:  # The question ends with its asker.
+        question.expires_at = min(deadline, not_null(question.expires_at))
     lock_inboxes(session, {agent.id, question.recipient_id})
     release = replace(release, question_id=question.event_id)
     result = settle_one(session, agent, release, replay=replay)

@@ -186,8 +186,11 @@ def test_end_of_the_event_cancels_its_question(
         "erased": lambda: admin.post(f"admin/events/{event['event_id']}/erase", WHY),
     }[end]()
     receipt = alice.get(f"events/{question_id}").json
-    assert receipt["status"] == "cancelled"
-    assert end in receipt["cancel_reason"]
+    if end == "expired" and not fields:  # An open question shares its asker's deadline.
+        assert receipt["status"] == "expired"
+    else:
+        assert receipt["status"] == "cancelled"
+        assert end in receipt["cancel_reason"]
 
 
 def test_cancellation_follows_a_chain_of_questions(alice: Caller, bob: Caller, ci: Caller) -> None:

@@ -98,6 +98,8 @@ class Inboxes(Events):
             return event.status, None
         message = replace(message, expires_in=message.expires_in or 7 * DAY)
         (event.question,) = self.add_events(event.agent, [message])
+        if event.expires and event.expires > self.now + (message.delay or 0):
+            event.question.expires = min(event.expires, event.question.expires or event.expires)
         event.asks, event.asked[generation] = event.asks + 1, event.question.name
         return "pending", event.question.name
 

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from sqlalchemy.orm import Session
 
-from tests.blueprints.console.support.browser import Browser
+from restante.member_notifications.items import EXPIRING, list_question_items
+from restante.permissions.scopes import TenantScope
+from restante.storage.clock import database_now
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support import asks
+from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.world import Caller, World
 
 DRAFT = {"text": "Post?", "proposal": "A private draft"}
@@ -99,3 +104,40 @@ def test_question_says_if_its_answer_was_not_used(
     alice.publish(bob, supersedes_key="pr-2")
     page = person.get(f"/questions/{question_id}").text
     assert f"This answer {warning}" in page if warning else "This answer" not in page
+
+
+@pytest.mark.usefixtures("stopped_clock")
+@pytest.mark.parametrize(
+    "limit", ["event", "question", "event's retention", "question's retention"]
+)
+def test_pages_and_reminder_use_the_earliest_deadline(
+    world: World, alice: Caller, bob: Caller, approvals: Caller, limit: str
+) -> None:
+    def is_reminded(session: Session) -> bool:
+        items = list_question_items(session, member, database_now(session))
+        return EXPIRING in [item.label for item in items]
+
+    member = make_member(world, email="oncall@example.org")
+    change(
+        administrator(world, "acme", "boss", *TenantScope), approvals, answered_by=[member.email]
+    )
+    lifetime, retention = 7200, 30 * 86_400
+    if limit == "event":
+        question_id = asks.ask(bob, asks.start(alice, bob, expires_in_seconds=lifetime), approvals)
+    elif limit == "question":
+        event = asks.start(alice, bob, expires_in_seconds=2 * lifetime)
+        question_id = asks.ask(bob, event, approvals, expires_in_seconds=lifetime)
+    elif limit == "event's retention":
+        alice.publish(bob)
+        world.pass_time(retention - lifetime)
+        question_id = asks.ask(bob, bob.claim()[0], approvals)
+    else:
+        question_id = ask(bob, approvals, expires_in_seconds=2 * retention)
+        world.pass_time(retention - lifetime)
+    assert not world.state.database.run(is_reminded)
+    world.pass_time(lifetime - 630)
+    assert world.state.database.run(is_reminded)
+    browser = signed_in(world, member)
+    for path in ("/questions", f"/questions/{question_id}"):
+        browser.get(path)
+        assert "Expires in 10 min" in browser.page.text
