@@ -43,6 +43,21 @@ def list_answerers(session: Session, agent: Client) -> list[str]:
     return sorted(_load_answerers(session, agent.id)) if agent.answered_by_people else []
 
 
+def load_enabled_answerers(session: Session, agents: Sequence[Client]) -> dict[bytes, list[str]]:
+    """Return, for each question inbox, the sorted addresses of its members who are not disabled."""
+    emails: dict[bytes, list[str]] = {agent.id: [] for agent in agents if agent.answered_by_people}
+    if emails:
+        query = (
+            select(Answerer.agent_id, Member.email)
+            .join(Member, Member.member_id == Answerer.member_id)
+            .where(Answerer.agent_id.in_(list(emails)), Member.status != MemberStatus.DISABLED)
+            .order_by(Member.email)
+        )
+        for agent_id, email in session.execute(query):
+            emails[agent_id].append(email)
+    return emails
+
+
 def is_answerer(session: Session, member_id: bytes, agent_id: bytes | None) -> bool:
     """Return whether a member answers an agent's inbox."""
     query = select(Answerer.agent_id).filter_by(agent_id=agent_id, member_id=member_id)

@@ -25,16 +25,24 @@ from restante.callbacks import callbacks
 from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
 from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
-from restante.inbox.indexes import AT_ONCE, select_events
+from restante.inbox.indexes import AT_ONCE, select_events, select_in_states
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.stuck_events import StuckEvent, list_stuck_events
-from restante.lifecycle import ClaimEnd, Status
+from restante.lifecycle import ClaimEnd, State, Status
 from restante.models.accounts import Client, ClientStatus
 from restante.models.auth import Login
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback, CallbackStatus
-from restante.models.inbox import EventFailure, InboxEvent, InboxOutage, LeaseEntry, TimerEntry
+from restante.models.inbox import (
+    EventFailure,
+    Inbox,
+    InboxEvent,
+    InboxOutage,
+    LeaseEntry,
+    QueueEntry,
+    TimerEntry,
+)
 from restante.models.schedules import Schedule
 from restante.models.stats import Sample
 from restante.models.types import not_null
@@ -42,10 +50,10 @@ from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
-from restante.reporting.stats.depths import InboxDepth, measure_tenant
+from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.snapshot import DepthSnapshot
-from restante.reporting.waits import Wait, WaitReason, list_waits
+from restante.reporting.waits import InboxAccess, Wait, WaitReason, list_waits, load_access
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
@@ -190,11 +198,11 @@ class Alerts:
         minor_causes: All other causes.
         inboxes: The deepest inboxes that have unfinished events.
         covers_all_inboxes: No other inbox has unfinished events.
-        away: Those of `inboxes` whose agent is offline, and whose events have waited for long or
+        away: The inboxes whose agent is offline, and whose events have waited for long or
             expire soon.
         first_expiry_at: When the first event in those inboxes expires, if that is soon.
         paused: Those with pending events whose agent is paused.
-        without_access: Those with pending events that their agent may not claim.
+        without_access: Those with pending events that nobody may claim or answer.
         unclaimed: Those whose agent is connected, and has left an event unclaimed for an hour.
         nearly_full: The nearly full inboxes of the whole tenant.
         outages: The inboxes of the whole tenant with a long outage, longest first.
@@ -202,7 +210,7 @@ class Alerts:
         ending_logins: The logins that end within 7 days.
         ended_logins: The logins that have ended, until they are replaced or dismissed.
         low_disk: The disk of a SQLite database, if it is almost full.
-        stalled: Expired leases in `inboxes` that were not claimed again.
+        stalled: Expired leases that were not claimed again.
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
         callbacks: The callbacks that are failing or have failed their challenge.
@@ -269,8 +277,10 @@ def load_alerts(
     depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
     ids = [depth.recipient_id for depth in depths]
     deepest = load_agents(session, admin.tenant_id, ids[:MAX_INBOXES])
-    overviews = inbox_reports.load_overviews(session, deepest, now)
-    not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
+    others = _list_held_agents(session, admin.tenant_id, depths[MAX_INBOXES:], now)
+    checked = inbox_reports.load_overviews(session, deepest + others, now)
+    overviews = checked[:MAX_INBOXES]
+    not_removed = [item for item in checked if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
     held = partial(_narrow, waiting, list_waits(session, admin.tenant_id, waiting))
@@ -308,6 +318,60 @@ def load_alerts(
         to_approve=review(status=CallbackStatus.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,
     )
+
+
+def _list_held_agents(
+    session: Session, tenant_id: bytes, depths: Sequence[InboxDepth], now: datetime
+) -> list[Client]:
+    """Return the owners of those inboxes that may need attention, up to MAX_INBOXES for each cause.
+
+    Explaining the waits of every inbox would be too slow, so a few queries narrow them down first.
+    """
+    pending = {depth.recipient_id: depth.total for depth in depths if depth.total.pending}
+    if not pending:
+        return []
+    ids, access = list(pending), dict[bytes, InboxAccess]()
+    for start in range(0, len(ids), INBOXES_PER_BATCH):
+        agents = load_agents(session, tenant_id, ids[start : start + INBOXES_PER_BATCH])
+        access |= load_access(session, tenant_id, agents)
+    values = {"tenant": tenant_id, "after": AT_ONCE, "until": now + EXPIRY_WARNING}
+    queues = [
+        row for row in session.execute(_CLAIMABLE_QUEUES, values) if row.recipient_id in pending
+    ]
+    claimable = {agent_id for agent_id, _ in queues}
+    denied = {
+        agent_id for agent_id, project_id in queues if not access[agent_id].allows(project_id)
+    }
+    with_timers = set(session.scalars(_WITH_NEAR_TIMERS, values))
+    by_cause = defaultdict[str, list[Client]](list)
+    for agent in (item.agent for item in access.values()):
+        if agent.status is ClientStatus.REMOVED:
+            continue
+        if agent.id in denied:
+            by_cause["unanswerable" if agent.answered_by_people else "access"].append(agent)
+        elif agent.paused:
+            by_cause["paused"].append(agent)
+        elif agent.id in claimable and not agent.answered_by_people:
+            if agent.id in with_timers:
+                by_cause["expiring"].append(agent)
+            elif now - (pending[agent.id].oldest_at or now) >= LONG_WAIT:
+                by_cause["overdue"].append(agent)
+    return [agent for found in by_cause.values() for agent in found[:MAX_INBOXES]]
+
+
+_CLAIMABLE_QUEUES = (
+    select_in_states(State.CLAIMABLE)
+    .with_only_columns(QueueEntry.recipient_id, QueueEntry.project_id)
+    .where(Inbox.tenant_id == bindparam("tenant"))
+    .distinct()
+)
+_WITH_NEAR_TIMERS = (
+    select(TimerEntry.recipient_id)
+    .join(Inbox, Inbox.recipient_id == TimerEntry.recipient_id)
+    .where(Inbox.tenant_id == bindparam("tenant"))
+    .where(TimerEntry.due_at > bindparam("after"), TimerEntry.due_at <= bindparam("until"))
+    .distinct()
+)
 
 
 def _narrow(

@@ -71,9 +71,14 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     ),
     "access": AlertKind(
         "May not claim its pending events",
-        lambda a: a.without_access,
+        lambda a: [item for item in a.without_access if not item.agent.answered_by_people],
         _identify_agent,
         Urgency.is_access_due,
+    ),
+    "unanswerable": AlertKind(
+        "Nobody can answer its questions",
+        lambda a: [item for item in a.without_access if item.agent.answered_by_people],
+        _identify_agent,
     ),
     "stopped_jobs": AlertKind("Redrive stopped", lambda a: a.stopped_jobs, _identify_without_name),
     "filling": AlertKind("Inbox almost full", lambda a: a.nearly_full, _identify_agent),

@@ -19,7 +19,7 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, OrderingKey
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
-from restante.questions.answerers import list_answerers
+from restante.questions.answerers import load_enabled_answerers
 from restante.reporting.event_detail import EventSummary, summarize_event
 from restante.reporting.waits import Wait, WaitReason
 from restante.storage.clock import format_timestamp
@@ -61,7 +61,7 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
             question = rows.get_event(session, event.question_id, without=CONTENT_COLUMNS)
             details.other = summarize_event(question, wait.facts.summary.now)
             details.asked = load_agent(session, tenant_id, question.recipient_id)
-        case WaitReason.PERSON:
+        case WaitReason.PERSON | WaitReason.ACCESS if agent.answered_by_people:
             details.asked = agent
         case WaitReason.RETRY:
             error = failures.load_last_failure(session, event.event_id).error
@@ -81,8 +81,8 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
                 if login.has_fixed_scopes
                 and needed.isdisjoint(parse_scopes(str(login.scopes).split()))
             ]
-    if details.asked:
-        details.answerers = list_answerers(session, details.asked)
+    if details.asked and details.asked.answered_by_people:
+        details.answerers = load_enabled_answerers(session, [details.asked])[details.asked.id]
     return details
 
 

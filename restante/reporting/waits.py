@@ -34,6 +34,7 @@ from restante.models.accounts import Client, ClientStatus
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.models.inbox import Inbox, InboxEvent, InboxOutage, QueueEntry, ScheduledEvent
 from restante.permissions.principal import Principal
+from restante.questions.answerers import load_enabled_answerers
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
 from restante.storage.repeated_select import RepeatedSelect
 
@@ -56,19 +57,37 @@ class WaitReason(StrEnum):
 
 
 @dataclass(slots=True)
-class InboxFacts:
-    """What can hold back the claimable events of an inbox.
+class InboxAccess:
+    """The ways in which the events of an inbox can be handled.
 
     Attributes:
+        has_answerer: It is a question inbox with a member who is not disabled.
         project_ids: The projects in which a credential or a callback of the agent may claim.
         callbacks: The callback that serves each project, by project id. A working one is preferred.
     """
 
     agent: Client
-    summary: InboxSummary
-    has_outage: bool
+    has_answerer: bool
     project_ids: set[bytes]
     callbacks: dict[bytes, Callback] = field(default_factory=dict)
+
+    def allows(self, project_id: bytes) -> bool:
+        """Return whether anyone may claim or answer the events of a project."""
+        if self.agent.status is not ClientStatus.ACTIVE:
+            return False
+        return (
+            self.has_answerer if self.agent.answered_by_people else project_id in self.project_ids
+        )
+
+
+@dataclass(slots=True)
+class InboxFacts:
+    """What can hold back the claimable events of an inbox."""
+
+    agent: Client
+    summary: InboxSummary
+    has_outage: bool
+    access: InboxAccess
 
 
 @dataclass(slots=True)
@@ -95,16 +114,16 @@ class Wait:
 def decide_reason(event: Any, facts: InboxFacts) -> WaitReason | None:
     """Return the first reason that applies to a row of any event table, or None if it does not wait."""
     agent, summary = facts.agent, facts.summary
-    state, hook = effective_state(event, summary.now), facts.callbacks.get(event.project_id)
+    state, hook = effective_state(event, summary.now), facts.access.callbacks.get(event.project_id)
     if state not in (State.SCHEDULED, *PENDING_STATES):
         return None
-    has_access = agent.status is ClientStatus.ACTIVE and event.project_id in facts.project_ids
+    has_access = facts.access.allows(event.project_id)
     applies = {
         WaitReason.SCHEDULE: state is State.SCHEDULED,
         WaitReason.ANSWER: awaits_answer(event),
         WaitReason.RETRY: state is State.DELAYED,
         WaitReason.ORDERING_KEY: state is State.WAITING,
-        WaitReason.PERSON: agent.answered_by_people,
+        WaitReason.PERSON: agent.answered_by_people and has_access,
         WaitReason.ACCESS: not has_access,
         WaitReason.PAUSED: summary.paused,
         WaitReason.THROTTLED: summary.throttled_until is not None,
@@ -178,25 +197,32 @@ def _load_facts(session: Session, tenant_id: bytes, agents: Sequence[Client]) ->
         InboxOutage.reported_at > summaries[ids[0]].now - MAX_REPORT_GAP,
     )
     in_outage = set(session.scalars(outages))
-    projects = load_claimable_projects(session, tenant_id, ids)
-    facts = {
-        a.id: InboxFacts(a, summaries[a.id], a.id in in_outage, {*projects[a.id]}) for a in agents
-    }
-    _add_callbacks(session, facts)
-    return list(facts.values())
+    access = load_access(session, tenant_id, agents)
+    return [InboxFacts(a, summaries[a.id], a.id in in_outage, access[a.id]) for a in agents]
 
 
-def _add_callbacks(session: Session, facts: Mapping[bytes, InboxFacts]) -> None:
+def load_access(
+    session: Session, tenant_id: bytes, agents: Sequence[Client]
+) -> dict[bytes, InboxAccess]:
+    """Return the access to each agent's inbox by its id, with a fixed number of statements."""
+    projects = load_claimable_projects(session, tenant_id, [agent.id for agent in agents])
+    answerers = load_enabled_answerers(session, agents)
+    access = {a.id: InboxAccess(a, bool(answerers.get(a.id)), {*projects[a.id]}) for a in agents}
+    _add_callbacks(session, access)
+    return access
+
+
+def _add_callbacks(session: Session, access: Mapping[bytes, InboxAccess]) -> None:
     query = callbacks.select_callbacks().where(
-        Callback.agent_id.in_(list(facts)), Callback.status.not_in(("rejected", "removed"))
+        Callback.agent_id.in_(list(access)), Callback.status.not_in(("rejected", "removed"))
     )
     hooks = sorted(session.scalars(query), key=_is_working)
     agents = load_active_agents(session, {hook.agent_id for hook in hooks})
     for hook in hooks:
         for project in list_callback_projects(agents.get(hook.agent_id), hook):
-            facts[hook.agent_id].callbacks[project.id] = hook
+            access[hook.agent_id].callbacks[project.id] = hook
             if hook.mode is CallbackMode.DELIVER:  # The server claims for it.
-                facts[hook.agent_id].project_ids.add(project.id)
+                access[hook.agent_id].project_ids.add(project.id)
 
 
 def _is_working(hook: Callback) -> bool:

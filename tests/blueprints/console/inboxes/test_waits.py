@@ -8,13 +8,15 @@ from functools import partial
 from typing import Any
 
 import pytest
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 from restante.ids import Prefix, parse_id
 from restante.models.accounts import GrantedScope
 from restante.models.auth import Credential
+from restante.models.members import Member, MemberStatus
 from restante.notifications.presence import write_presence
 from restante.permissions.scopes import TenantScope
+from restante.reporting import alerts
 from restante.reporting.waits import WaitReason
 from tests.blueprints.console.support.browser import (
     Browser,
@@ -57,6 +59,12 @@ class Scene:
     def after(self, _result: object, **fields: Any) -> dict[str, Any]:
         return self.publish(**fields)
 
+    def abandon(self) -> dict[str, Any]:
+        email = make_member(self.world, email="left@example.org").email
+        change(self.admin, self.agent, answered_by=[email])
+        disable_member(self.world, email)
+        return self.publish()
+
     def without(self, table: Any, **values: Any) -> dict[str, Any]:
         values["principal_id"] = parse_id(Prefix.AGENT, self.agent.id)
         return self.after(
@@ -69,6 +77,11 @@ def scene(world: World, ci: Caller, bob: Caller) -> Scene:
     call_out_to(world)
     agent = world.agent("acme", "worker", verbs("main", "read", "claim", "publish", "callback"))
     return Scene(world, agent, ci, administrator(world, "acme", "admin", *TenantScope))
+
+
+def disable_member(world: World, email: str) -> None:
+    disable = update(Member).filter_by(email=email).values(status=MemberStatus.DISABLED)
+    world.state.database.run(lambda session: session.execute(disable))
 
 
 def save_presence(world: World) -> None:
@@ -219,3 +232,53 @@ def test_login_that_may_not_claim_is_named_although_a_secret_may(
     assert "Device login on laptop may not claim in main" in read(
         admin, f"/events/{scene.publish()['event_id']}"
     )
+
+
+@pytest.mark.parametrize("disabled", ["member", "inbox"])
+def test_question_that_nobody_can_answer_needs_attention(
+    world: World, scene: Scene, admin: Browser, bob: Caller, disabled: str
+) -> None:
+    first, last = (make_member(world, email=f"{name}@example.org").email for name in "ab")
+    change(scene.admin, bob, answered_by=[first, last])
+    question_id = ask(scene.agent, event := start(scene.ci, scene.agent), bob)
+    disable_member(world, first)
+    assert first not in read(admin, f"/events/{event['event_id']}")
+    assert "nobody can answer" not in read(admin, "/overview")
+    if disabled == "member":
+        disable_member(world, last)
+    else:
+        step(scene.admin, bob, "disable")
+    assert scene.agent.get(f"events/{question_id}").json["waiting_for"] == "access"
+    assert "bob has questions that nobody can answer" in read(admin, "/overview")
+    remedy = "Nobody can answer" if disabled == "member" else "has enabled the inbox"
+    for event_id in (event["event_id"], question_id):
+        assert remedy in read(admin, f"/events/{event_id}")
+
+
+@pytest.mark.all_databases
+@pytest.mark.parametrize(
+    ("hold", "alert"),
+    [
+        (lambda s: s.without(GrantedScope.__table__, scope="agent:main:claim"), "may not claim"),
+        (lambda s: s.after(step(s.admin, s.agent, "disable")), "may not claim"),
+        (lambda s: s.after(step(s.admin, s.agent, "pause")), "is paused"),
+        (Scene.abandon, "has questions that nobody can answer"),
+        (lambda s: (s.publish(), s.world.pass_time(3700)), "is offline"),
+        (lambda s: s.publish(expires_in_seconds=600), "is offline"),
+    ],
+)
+def test_fuller_inboxes_hide_no_alert(
+    scene: Scene,
+    alice: Caller,
+    bob: Caller,
+    monkeypatch: pytest.MonkeyPatch,
+    hold: Callable[[Scene], Any],
+    alert: str,
+) -> None:
+    monkeypatch.setattr(alerts, "MAX_INBOXES", 1)
+    hold(scene)
+    for _ in range(2):
+        scene.ci.publish(alice, bob)
+    page = read(signed_in(scene.world), "/overview")
+    assert "Needs attention 1 " in page
+    assert f"worker {alert}" in page
