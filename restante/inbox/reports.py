@@ -158,6 +158,8 @@ def queue_report(
         "created_at": format_timestamp(now),
         "corrects": None,
     }
+    if "answered_by" in fields:  # A conversation in which a person takes part is no loop.
+        envelope["hops"] = 0
     event = build_server_event(session, producer_id, row.project_id, envelope, payload, now)
     event.original_id = row.event_id
     append_before_commit(session, event)
