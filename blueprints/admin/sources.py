@@ -75,7 +75,8 @@ class SourceOptions(BaseModel):
     )
     allow_loops: bool = Field(
         default=False,
-        description="Never delay or quarantine deliveries that look like a loop in one issue or pull request.",
+        description="Never delay or quarantine deliveries that look like a loop in one issue or "
+        "pull request.",
     )
     supersede_types: list[str] | None = Field(
         default_factory=list,

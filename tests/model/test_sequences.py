@@ -32,8 +32,21 @@ LAST_ATTEMPT_LAPSES = [("claim", "ann", Claim()), *SLEEP, *RESUMABLE_LAPSE]
 DAY_PASSES = [("pass_time", 87_000), ("report_overdue",)]
 ONE_ATTEMPT = ("publish", "cy", Message("e1", max_attempts=1, report=("quarantined",)))
 ONE_CANDIDATE = ("assign", "cy", Work("a1", ("ann",), report=("unroutable", "completed")))
+ASKS = [
+    ("publish", "cy", Message("e1", expires_in=500)),
+    ("claim", "ann", Claim()),
+    ("ask_and_wait", "e1@ann", 1, Message("q1")),
+]
 
 SEQUENCES = {
+    "question_expires_with_its_asker": [*ASKS, *SLEEP],
+    "answer_follows_a_question_out_of_quarantine": [
+        *ASKS,
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("reject", "q1@ann")),
+        ("cancel", "q1@ann"),
+        ("claim", "ann", Claim()),
+    ],
     "failures_after_takeovers_use_all_attempts": [
         ("publish", "cy", Message("e1", report=("quarantined",))),
         *RESUMABLE_LAPSE,

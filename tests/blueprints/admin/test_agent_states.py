@@ -12,7 +12,9 @@ from tests.blueprints.support.administration import (
     faults,
     step,
 )
+from tests.blueprints.support.asks import settle, start
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("database")
 
@@ -89,3 +91,27 @@ def test_paused_agent_claims_nothing_until_resumed(
         ("agent.pause", alice.id, "alice"),
         ("agent.resume", alice.id, "alice"),
     ]
+
+
+@pytest.mark.parametrize("action", ["pause", "disable", "remove"])
+def test_stopping_an_agent_leaves_the_other_recipients_alone(
+    world: World, admin: Caller, alice: Caller, bob: Caller, ci: Caller, action: str
+) -> None:
+    for _ in range(2):
+        ci.publish(alice, bob, ordering_key="k")
+    (running,) = bob.claim()
+    step(admin, alice, action)
+    make_job("bulk_jobs", world.state.database).run_once()
+    assert settle(bob, "ack", running).status_code == 200
+    assert len(bob.claim()) == 1
+
+
+def test_traffic_within_an_agents_limits_never_waits(
+    world: World, admin: Caller, alice: Caller, ci: Caller
+) -> None:
+    limits = {"max_claims_per_hour": 3, "max_in_flight": 1, "max_pending": 1}
+    assert change(admin, alice, **limits).status_code == 200
+    for _ in range(10):
+        assert settle(alice, "ack", start(ci, alice)).status_code == 200
+        assert alice.claim() == []
+        world.pass_time(1201)
