@@ -16,7 +16,7 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import indexes, rows
+from restante.inbox import indexes, retention, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.lifecycle import State, effective_state
@@ -28,7 +28,7 @@ from restante.models.questions import Answer, Answerer
 from restante.models.types import not_null
 from restante.questions.payload import QuestionContent, parse_question
 from restante.storage import pagination
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import select_count
 from restante.storage.repeated_select import RepeatedSelect
 
@@ -82,6 +82,7 @@ class CausingEvent(NamedTuple):
     public_id: str
     label: str
     is_outdated: bool  # It has expired, or was cancelled or superseded, perhaps under a lease.
+    is_unread: bool  # It was released with this question, and has not been claimed since.
 
 
 def load_causes(
@@ -110,8 +111,12 @@ def load_causes(
             is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
                 state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
             )
+            is_waiter = event.table == "agent_inbox" and event.row.question_id == question_id
+            is_unread = (
+                is_waiter and format_timestamp(event.row.claimed_at) <= question["created_at"]
+            )
             causes[encode_id(Prefix.EVENT, question_id)] = CausingEvent(
-                question["causation_id"], title or envelope["type"], is_outdated
+                question["causation_id"], title or envelope["type"], is_outdated, is_unread
             )
     return causes
 
@@ -136,9 +141,14 @@ def list_deadlines(
     session: Session, person: Member, now: datetime, *, limit: int
 ) -> list[QuestionDeadline]:
     """Return up to `limit` of a member's open questions, with one query that takes no locks."""
-    query = _OPEN.add_columns(InboxEvent.expires_at, Client.name)
+    query = _OPEN.add_columns(InboxEvent.expires_at, InboxEvent.redriven, Client.name)
     values = {"member": person.id, "now": now, "limit": limit}
-    return [QuestionDeadline(*row) for row in session.execute(query, values)]
+    return [
+        QuestionDeadline(
+            row.available_at, row.event_id, retention.find_expiry(session, row), row.name
+        )
+        for row in session.execute(query, values)
+    ]
 
 
 def sum_inbox_heads(session: Session, person: Member) -> int:
@@ -178,7 +188,7 @@ def list_open(
         queue = [item for item in queue if item > after]
     page, next_token = pagination.paginate(session, key, queue, limit, list)
     events = rows.load_events(session, [item.event_id for item in page]).values()
-    questions = [_build_open(event) for event in events if event.row.payload is not None]
+    questions = [_build_open(session, event) for event in events if event.row.payload is not None]
     return pagination.Page(questions, next_token)
 
 
@@ -270,14 +280,14 @@ _COUNT_OPEN = select_count(_OPEN)
 _OPEN_IN_INBOX = RepeatedSelect(_OPEN.where(Answerer.agent_id == bindparam("agent")))
 
 
-def _build_open(event: rows.LocatedEvent) -> OpenQuestion:
+def _build_open(session: Session, event: rows.LocatedEvent) -> OpenQuestion:
     return OpenQuestion(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         recipient_id=event.recipient_id,
         envelope=orjson.loads(event.row.envelope),
         payload=event.row.payload,
         available_at=event.row.available_at,
-        expires_at=event.row.expires_at,
+        expires_at=retention.find_expiry(session, event.row),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,6 +26,7 @@ MAX_KEY_LENGTH = 200
 DRAFT_TITLE = re.compile(r"\[?(wip|draft)[]:]", re.IGNORECASE)
 """In Gitea and Forgejo, a draft becomes ready when this is removed from its title."""
 
+_ALERT_FACTS = ("status", "labels", "annotations")
 _GITEA_SCHEMES = (Scheme.GITEA, Scheme.FORGEJO)
 _FORGE_MESSAGE_ENDINGS = ("_comment", "pull_request_review", "pull_request_review_thread")
 _RESULT_MARKER = "<!-- restante:"
@@ -42,6 +44,7 @@ class Delivery:
         type: The event type, with the scheme's prefix.
         id: The provider's ID for the delivery.
         actions: Names such as `opened`, which a type pattern can add to the type.
+        issue: The issue or pull request that the delivery is about.
         changed_at: When the subject last changed, by the provider's clock (naive UTC).
         signed: Whether a signature verified the request, and not only a token.
         challenge: The text to send back, if the request only verifies the URL.
@@ -53,6 +56,7 @@ class Delivery:
     actions: tuple[str, ...] = ()
     title: str | None = None
     ordering_key: str | None = None
+    issue: str | None = None
     changed_at: datetime | None = None
     signed: bool = True
     challenge: str | None = None
@@ -92,6 +96,7 @@ def describe_delivery(
         actions=tuple(actions),
         title=make_title(title or ""),
         ordering_key=_read_ordering_key(source, provider, headers, body),
+        issue=read(*provider.issues),
         changed_at=_parse_time(read(provider.changed_at_from) or ""),
         signed=signed,
         own_message=own_message,
@@ -112,6 +117,25 @@ def _read_ordering_key(
                 return sha256(key.encode()).hexdigest()
             return key
     return None
+
+
+def hash_facts(scheme: Scheme, delivery: Delivery, body: DeliveryBody) -> str | None:
+    """Return a hash that stays the same when a provider repeats a delivery, or None if it never does.
+
+    A monitor repeats an alert with new times and measurements, so those do not count.
+    """
+    if not PROVIDERS[scheme].repeats_bodies:
+        return None
+    if not PROVIDERS[scheme].firing_types:
+        return sha256(delivery.type.encode() + body.sha256.digest()).hexdigest()
+    facts = [delivery.type, delivery.title or ""]
+    if isinstance(alerts := body.find("/alerts"), list):
+        facts += sorted(
+            json.dumps([alert.get(name) for name in _ALERT_FACTS], sort_keys=True)
+            for alert in alerts
+            if isinstance(alert, dict)
+        )
+    return sha256(json.dumps(facts).encode()).hexdigest()
 
 
 def _build_type(scheme: Scheme, name: str) -> str:

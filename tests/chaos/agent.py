@@ -192,8 +192,7 @@ class Consumer:
         name = "question-{}-{}".format(*named)
         question = draw_publication(name, [self._draw.choice(self._agents)], 0, self._draw)
         question.pop("supersedes_key", None)
-        if "ordering_key" in question:  # It may be queued behind an event that waits for it.
-            question.setdefault("expires_in_seconds", 2)
+        question.pop("ordering_key", None)
         for _ in range(self._draw.choice((1, 1, 2))):
             self._settle("release", named, ask=question)
 

@@ -134,6 +134,26 @@ def test_answer_stays_through_retry_takeover_and_redrive_until_the_next_question
     assert alice.claim()[0]["answer"] == event["answer"] | {"event_id": second_id, "result": "no"}
 
 
+@pytest.mark.parametrize("action", [None, "renew", "release", "reject"])
+def test_answer_follows_a_redriven_question(
+    world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller, action: str | None
+) -> None:
+    question_id = ask(alice, event := start(ci, alice), bob)
+    settle(bob, "reject", bob.claim()[0], **WHY)
+    if action:
+        fields = {"renew": {}, "release": {"delay_seconds": 600}, "reject": WHY}[action]
+        assert settle(alice, action, alice.claim()[0], **fields).status_code == 200
+    redrive(world, admin, question_id)
+    answer(bob, 42)
+    if action:
+        assert alice.claim() == []
+    if action == "reject":
+        redrive(world, admin, event["event_id"])
+    run_timers(world, 3600)
+    found = alice.claim()[0]["answer"]
+    assert (found["status"], found["result"]) == ("completed", 42)
+
+
 def test_late_end_of_an_earlier_question_does_not_end_the_wait(
     world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller
 ) -> None:
@@ -146,7 +166,7 @@ def test_late_end_of_an_earlier_question_does_not_end_the_wait(
     assert alice.claim() == []
 
 
-@pytest.mark.parametrize("fields", [{}, {"delay_seconds": DAY}, {"ordering_key": "q"}])
+@pytest.mark.parametrize("fields", [{}, {"delay_seconds": DAY}])
 @pytest.mark.parametrize("end", ["cancelled", "superseded", "expired", "erased"])
 def test_end_of_the_event_cancels_its_question(
     world: World,
@@ -166,8 +186,11 @@ def test_end_of_the_event_cancels_its_question(
         "erased": lambda: admin.post(f"admin/events/{event['event_id']}/erase", WHY),
     }[end]()
     receipt = alice.get(f"events/{question_id}").json
-    assert receipt["status"] == "cancelled"
-    assert end in receipt["cancel_reason"]
+    if end == "expired" and not fields:  # An open question shares its asker's deadline.
+        assert receipt["status"] == "expired"
+    else:
+        assert receipt["status"] == "cancelled"
+        assert end in receipt["cancel_reason"]
 
 
 def test_cancellation_follows_a_chain_of_questions(alice: Caller, bob: Caller, ci: Caller) -> None:
@@ -248,6 +271,7 @@ def test_only_its_own_question_ends_a_wait(
         ({"type": "delivery_report"}, "/ask/type"),
         ({"expires_at": "2020-01-01T00:00:00Z"}, "/ask/expires_at"),
         ({"idempotency_key": "k"}, "/ask/idempotency_key"),
+        ({"ordering_key": "k"}, "/ask/ordering_key"),
         ({"causation_id": "other"}, "/ask/causation_id"),
     ],
 )
