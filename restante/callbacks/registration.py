@@ -16,6 +16,7 @@ import orjson
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from restante.accounts.caps import lock_tenant_row
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.callbacks import callbacks
@@ -42,7 +43,6 @@ from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows
-from restante.storage.lookups import lock_principal
 from restante.storage.prune import prune_by_id, retention_cutoff
 from restante.storage.tenant_status import not_suspended
 
@@ -86,7 +86,7 @@ def register(
         ValidationFailed: The secret is invalid.
     """
     check_secret(secret)
-    lock_principal(session, agent.id)
+    lock_tenant_row(session, agent.tenant_id)  # The insert locks it anyway, and it must come first.
     own = select(Callback.callback_id).where(Callback.agent_id == agent.id)
     if count_rows(session, own.where(Callback.status != CallbackStatus.REMOVED)) >= MAX_CALLBACKS:
         raise CallbackConflict(

@@ -18,7 +18,7 @@ STEPS_PER_SENT_BYTE = 2
 MAX_RESPONSE_BYTES = PAGE_BYTES + 256 * 1024
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="fills a very large tenant, and profiles every route")
 @pytest.mark.timeout(600)
 def test_work_of_every_route_is_bounded(world: World) -> None:
     over_budget = []

@@ -133,6 +133,7 @@ def test_command_without_the_server_extra_says_how_to_install_it(library: Path) 
     assert 'pip install "restante[server]"' in line
 
 
+@pytest.mark.version_matrix(reason="installs the oldest dependencies")
 @pytest.mark.timeout(600)
 def test_library_publishes_with_only_its_oldest_dependencies(
     library: Path, database: TestDatabase, tmp_path: Path

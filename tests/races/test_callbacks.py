@@ -7,8 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from sqlalchemy.orm import Session
 
+from restante.accounts import caps
 from restante.audit.entries import IN_PROCESS
+from restante.callbacks import registration
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.registration import CallbackConfig, check_callback_url
 from restante.callbacks.scheduler import Capacity
@@ -17,7 +20,8 @@ from restante.errors import CallbackConflict, RateLimited
 from restante.models.callbacks import CallbackMode
 from restante.storage.lookups import lock_principal
 from testkit.factories import make_tenant
-from tests.blueprints.support.callbacks import SECRET
+from tests.blueprints.support.callbacks import SECRET, URL
+from tests.races.players import Player, stop_after
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
@@ -110,3 +114,29 @@ def test_two_approvals_of_one_callback_both_succeed(
     monkeypatch.setattr("restante.callbacks.approval.lock_principal", lock_together)
     outcomes = together(*[lambda: hooks.decide(callback, CallbackTransition.APPROVE)] * 2)
     assert not [outcome for outcome in outcomes if isinstance(outcome, Exception)]
+
+
+@pytest.mark.servers_only
+def test_registration_locks_the_tenant_before_the_agent(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent, secrets = make_tenant(database).agent(verbs=VERBS).agent, Hooks(database).secrets
+    config = CallbackConfig(check_callback_url(URL, Policy()), CallbackMode.DELIVER, None, 1)
+
+    def lock_like_a_new_schedule(session: Session) -> None:
+        caps.lock_tenant_row(session, agent.tenant_id)
+        lock_principal(session, agent.id)
+
+    with stop_after(monkeypatch, caps, "lock_tenant_row") as stop:
+        first = Player(database, lock_like_a_new_schedule)
+        stop.wait_until_reached()
+        second = Player(
+            database,
+            lambda s: registration.register(
+                s, agent, secrets, config, secret=SECRET, audit=IN_PROCESS
+            ),
+        )
+        second.wait_until_blocked()
+    first.answer()
+    second.answer()
+    assert (first.tries, second.tries) == (1, 1)
