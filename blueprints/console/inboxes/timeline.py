@@ -147,7 +147,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         actor=producer["id"] if producer["kind"] == "member" else producer["name"],
     )
     if event.available_at - event.created_at > timedelta(seconds=1):
-        yield TimelineEntry(icon="scheduled", title="Became available", at=event.available_at)
+        yield TimelineEntry(icon="scheduled", title="Scheduled time", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
     resumed = {step["generation"] - 1 for step in event.timeline if step["kind"] == "resumed"}
