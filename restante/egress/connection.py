@@ -10,6 +10,7 @@ time could otherwise hold a read open for hours.
 
 from __future__ import annotations
 
+import math
 import re
 import socket
 import ssl
@@ -208,7 +209,7 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class ConnectionTimeouts:
-    """The timeouts for connecting and for each read or write, in seconds."""
+    """The timeouts for connecting and for each read or write of a handshake, in seconds."""
 
     connect_seconds: float = 3.0
     step_seconds: float = 5.0
@@ -268,9 +269,11 @@ class Connector:
         try:
             if proxy is not None:
                 open_tunnel(tcp, address, target.port)
-            if target.scheme == "http":
-                return tcp
-            return _TlsConnection(tcp, self.context, target.host)
+            connection: Connection = tcp
+            if target.scheme != "http":
+                connection = _TlsConnection(tcp, self.context, target.host)
+            tcp.end_handshake()
+            return connection
         except BaseException:
             tcp.close()
             raise
@@ -321,6 +324,10 @@ class _TcpConnection:
         self._socket = connection
         self._deadline = deadline
         self._step_seconds = step_seconds
+
+    def end_handshake(self) -> None:
+        """Limit the exchange only by its deadline, because a server is silent while it works."""
+        self._step_seconds = math.inf
 
     def send(self, data: bytes) -> None:
         view = memoryview(data)

@@ -105,14 +105,11 @@ def egress_to(
     *,
     ca_file: Path | None,
     names: FakeResolver | None = None,
-    step_seconds: float = 10,
 ) -> Egress:
     """Return a client that resolves the server's name and is allowed to call it."""
     policy = Policy(allowlist=Allowlist(hosts=frozenset({(NAME, server.port)})))
     return Egress(
         policy,
         resolver=names or FakeResolver([["127.0.0.1"]]),
-        connect=Connector(
-            create_tls_context(ca_file), ConnectionTimeouts(step_seconds=step_seconds)
-        ),
+        connect=Connector(create_tls_context(ca_file), ConnectionTimeouts(step_seconds=10)),
     )

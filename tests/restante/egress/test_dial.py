@@ -171,11 +171,28 @@ def test_certificate_names_are_capped_at_100(authority: trustme.CA, ca_file: Pat
 def test_silent_peer_times_out(authority: trustme.CA, ca_file: Path) -> None:
     left = threading.Event()
     with serving(authority, lambda _: left.wait(10) and None) as server:
-        egress = egress_to(server, ca_file=ca_file, step_seconds=0.05)
+        egress = egress_to(server, ca_file=ca_file)
         with pytest.raises(CallFailed) as failed:
-            egress.send("POST", server.url, headers={})
+            egress.send("POST", server.url, headers={}, total_seconds=0.5)
         left.set()
     assert failed.value.cause is FailureCause.TIMEOUT
+
+
+def test_response_may_take_all_of_the_remaining_time(
+    authority: trustme.CA, ca_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timeouts, receive = [], _TcpConnection.receive
+
+    def record_timeout(connection: _TcpConnection) -> bytes:
+        data = receive(connection)
+        timeouts.append(connection._socket.gettimeout())
+        return data
+
+    monkeypatch.setattr(_TcpConnection, "receive", record_timeout)
+    with serving(authority, saying(OK)) as server:
+        egress_to(server, ca_file=ca_file).send("POST", server.url, headers={}, total_seconds=3600)
+    assert timeouts[0] <= 60  # The handshake keeps its short limit.
+    assert timeouts[-1] > 3000
 
 
 def test_closed_port_fails_to_connect(authority: trustme.CA, ca_file: Path) -> None:
