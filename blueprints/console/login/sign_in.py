@@ -27,8 +27,12 @@ _GONE = {links.LinkRejectionReason.SPENT, links.LinkRejectionReason.EXPIRED}
 @blueprint.get("/sign-in")
 @requires(public("offers the ways to sign in"))
 def index() -> Response:
-    """Show the ways to sign in, and remember the `next` parameter in a cookie."""
+    """Show the ways to sign in. If another tab has signed in meanwhile, go on to `next`."""
     check_public_request(None)
+    token = cookies.read_cookie(cookies.SESSION_COOKIE)
+    next_url = responses.safe_next_url(request.args.get(responses.NEXT_FIELD))
+    if token and next_url and run_transaction(lambda s: resume_session(s, token, extend=False)):
+        return redirect(next_url, 303)
     return _render_options()
 
 

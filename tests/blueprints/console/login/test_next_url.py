@@ -138,3 +138,13 @@ def test_completed_form_cannot_be_reused_with_other_values(
     assert browser.post(path, form).headers["Location"] == job
     assert browser.post(path, {**form, "why": "twice"}).status_code == 422
     assert "new values were not saved" in browser.page.text
+
+
+def test_reloaded_tab_goes_on_after_another_tab_has_signed_in(world: World) -> None:
+    browser = Browser(world)
+    waiting_tab = browser.get("/account").headers["Location"]
+    browser.signs_in(make_member(world))
+    assert browser.get(waiting_tab).headers["Location"] == "/account"
+    assert browser.get("/sign-in?next=https://other.example/").status_code == 200
+    world.pass_time(3600)
+    assert browser.get(waiting_tab).status_code == 200
