@@ -72,6 +72,7 @@ class Trigger(StrEnum):
     RELEASE = "release"
     ASK = "ask"
     ANSWER = "answer"
+    REOPEN = "reopen"
     FAIL = "fail"
     LEASE_END = "lease_end"
     REVOKE = "revoke"
@@ -110,6 +111,7 @@ TRANSITIONS = {
     Trigger.RELEASE: Transition((State.CLAIMED,), _AFTER_CLAIM),
     Trigger.ASK: Transition((State.CLAIMED,), (State.DELAYED, *_UNCOMPLETED)),
     Trigger.ANSWER: Transition((State.DELAYED,), (State.CLAIMABLE,)),
+    Trigger.REOPEN: Transition((State.CLAIMABLE,), (State.DELAYED,)),
     Trigger.FAIL: Transition((State.CLAIMED,), _AFTER_CLAIM),
     Trigger.LEASE_END: Transition((State.CLAIMED,), _AFTER_CLAIM),
     Trigger.REVOKE: Transition((State.CLAIMED,), (State.CLAIMABLE, State.CANCELLED, State.EXPIRED)),
@@ -233,6 +235,8 @@ def _is_exempt(event: LockedEvent, trigger: Trigger, seen: State) -> bool:
         return event.first_claimed_at is not None or event.claim_only
     if trigger in (Trigger.RETRY, Trigger.ANSWER):  # Each ends only its own kind of delay.
         return awaits_answer(event) != (trigger is Trigger.ANSWER)
+    if trigger is Trigger.REOPEN:  # An attempt may already have acted on the earlier answer.
+        return event.claim_ended_by != ClaimEnd.ASKED and event.attempts > 0
     if trigger is Trigger.RETENTION:
         return event.redriven
     return trigger is Trigger.EXPIRE  # Its time has not come.

@@ -251,6 +251,22 @@ def end_wait(
         change_states(session, [change], {}, now)
 
 
+def reopen_waits(session: Session, redriven: LockedEvent) -> None:
+    """After a redrive, make the event's asker wait again, and the event if its question is open."""
+    askers = []
+    if _has_asker(redriven):
+        askers.append(asks.lock_asker(session, redriven.event_id, redriven.envelope))
+    if redriven.question_id is not None:
+        questions = locks.lock_by_id(session, [redriven.question_id]).rows.values()
+        if any(question.state not in ENDED_STATES for question in questions):
+            askers += locks.lock_rows(session, [redriven]).values()
+    for asker in filter(None, askers):
+        now = database_now(session)
+        change = decide(asker, Trigger.REOPEN, now)
+        if change and change.trigger is Trigger.REOPEN:  # An expired asker is left to its timer.
+            change_states(session, [change], {}, now)
+
+
 def report_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
     """Lock events, and send what `change_states` has held back for those still in quarantine."""
     if not event_ids:
@@ -357,6 +373,8 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
         return columns._replace(not_before=now)
     if trigger is Trigger.ASK:
         return columns._replace(attempts=row.attempts - 1, releases=0, asks=row.asks + 1)
+    if trigger is Trigger.REOPEN:  # The next answer is newer than any redrive.
+        return columns._replace(asks=max(row.asks, 1))
     if trigger is Trigger.REVOKE:
         return columns._replace(attempts=row.attempts - 1)
     return columns
@@ -624,6 +642,7 @@ _CLAIM_ENDS = {
     **dict.fromkeys(lifecycle.ENDS_CLAIM_WITHOUT_ACK, ClaimEnd.RELEASED),
     Trigger.LEASE_END: ClaimEnd.LEASE_EXPIRED,
     Trigger.ASK: ClaimEnd.ASKED,
+    Trigger.REOPEN: ClaimEnd.ASKED,
 }
 _ASKER_ENDINGS = {
     Trigger.SUPERSEDE: "was superseded by a newer one",

@@ -72,6 +72,7 @@ def redrive(
     transitions.apply_trigger(session, locked, Trigger.REDRIVE, note=reason, actor=actor)
     envelope = reset_hops(locked.rows[event_id].envelope)
     rows.replace_envelope(session, found, envelope)
+    transitions.reopen_waits(session, locked.rows[event_id])
 
 
 def discard(

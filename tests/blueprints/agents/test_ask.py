@@ -154,6 +154,23 @@ def test_answer_follows_a_redriven_question(
     assert (found["status"], found["result"]) == ("completed", 42)
 
 
+@pytest.mark.parametrize("redrives", ["question", "question asker", "asker question"])
+def test_asker_waits_again_for_a_redriven_question(
+    world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller, redrives: str
+) -> None:
+    event = start(ci, alice)
+    ids = {"question": ask(alice, event, bob), "asker": event["event_id"]}
+    settle(bob, "reject", bob.claim()[0], **WHY)
+    if "asker" in redrives:
+        settle(alice, "reject", alice.claim()[0], **WHY)
+    for name in redrives.split():
+        redrive(world, admin, ids[name])
+    assert alice.claim() == []
+    answer(bob, 42)
+    found = alice.claim()[0]["answer"]
+    assert (found["status"], found["result"], found["redriven"]) == ("completed", 42, False)
+
+
 def test_late_end_of_an_earlier_question_does_not_end_the_wait(
     world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller
 ) -> None:

@@ -36,6 +36,17 @@ class Model(Coordination):
             event.expires = None
         if event.key and event.key.head in (None, event):
             event.key.promote(event)
+        for asker in self.find("pending"):
+            question = asker.answer and self.events[asker.answer[0]]
+            if question and (event is asker or event is question):
+                self._wait_again(asker, question)
+
+    def _wait_again(self, asker: Event, question: Event) -> None:
+        is_unused = asker.generation in asker.asked or not asker.attempts
+        is_ready = self.get_state(asker) == "claimable" and not self.has_passed(asker.expires)
+        if is_unused and is_ready and question.status in ("pending", "claimed"):
+            asker.question, asker.asks = question, max(asker.asks, 1)
+            self.changed.append(asker)
 
     def amend(self, name: str, mode: str, label: str) -> None:
         original = self._get_quarantined(name)

@@ -125,7 +125,8 @@ class QuestionEvent(PlainEvent):
 
     def check(self, target: Status) -> None:
         outcomes = [self.source] * self.had_ended + [target] * (target in ENDED)
-        assert [asker.told["answer"]["status"] for asker in self.producer.take()] == outcomes[:1]
+        expected = [] if self.trigger is Trigger.REDRIVE else outcomes[-1:]
+        assert [asker.told["answer"]["status"] for asker in self.producer.take()] == expected
 
 
 class TaskEvent(PlainEvent):
@@ -185,7 +186,7 @@ KINDS = (
 def prepare(event: PlainEvent, target: Status) -> None:
     """Bring an event into its source status, in such a way that its trigger leads to `target`."""
     inbox, source, trigger = event.inbox, event.source, event.trigger
-    was_claimed = trigger in (Trigger.RETRY, Trigger.ANSWER, Trigger.EXPIRE)
+    was_claimed = trigger in (Trigger.RETRY, Trigger.ANSWER, Trigger.REOPEN, Trigger.EXPIRE)
     if source in (Status.SCHEDULED, Status.PENDING) and not was_claimed:
         return
     claimed = inbox.take_one(lease_seconds=60)
@@ -193,7 +194,7 @@ def prepare(event: PlainEvent, target: Status) -> None:
         event.set_columns(expires_at=inbox.run(database_now) + timedelta(seconds=50 * was_claimed))
     if target is Status.QUARANTINED:
         event.set_columns(max_attempts=1, releases=100, asks=MAX_ASKS)
-    if trigger is Trigger.ANSWER:
+    if trigger in (Trigger.ANSWER, Trigger.REOPEN):
         event.ask()
     elif source is Status.PENDING:
         inbox.release(claimed, delay=50)
@@ -229,6 +230,10 @@ def cause_trigger(event: PlainEvent, target: Status) -> None:
         agent = get_client(session, admin.tenant_id, PrincipalKind.AGENT, inbox.agent.public_id)
         release_leases(session, admin, agent, {event.id: 1})
 
+    def redrive_question() -> None:
+        event.expert.reject(question := event.expert.take_one())
+        event.expert.redrive(question.id)
+
     def retain() -> None:
         age = inbox.run(database_now) - inbox.row(event.id).available_at
         pass_time(inbox.database, 1 - age.total_seconds(), days=30)
@@ -245,6 +250,7 @@ def cause_trigger(event: PlainEvent, target: Status) -> None:
         Trigger.RELEASE: lambda: inbox.order(Release(event.id, 1)),
         Trigger.ASK: event.ask,
         Trigger.ANSWER: lambda: event.expert.ack(event.expert.take_one()),
+        Trigger.REOPEN: redrive_question,
         Trigger.FAIL: lambda: inbox.order(Release(event.id, 1, error=BOOM)),
         Trigger.REVOKE: lambda: inbox.run(revoke),
         Trigger.REJECT: lambda: inbox.order(Reject(event.id, 1, "never")),
