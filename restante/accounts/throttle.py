@@ -38,6 +38,13 @@ def save_throttle(session: Session, agent_id: bytes, throttle: Throttle) -> None
     _SAVE.defer(session, {"agent": agent_id, "claimed": throttle.claimed, "end": throttle.ends_at})
 
 
+def refund_claim(session: Session, agent_id: bytes) -> None:
+    """Take back one claim that caused no work. Run this in a transaction of its own."""
+    has_claims = Client.principal_id == agent_id, Client.claims_in_hour > 0
+    statement = update(Client).where(*has_claims).values(claims_in_hour=Client.claims_in_hour - 1)
+    session.execute(statement)
+
+
 def end_hours(session: Session, *, limit: int) -> int:
     """Reset up to `limit` counts whose hour is over, and notify the agents that were throttled.
 

@@ -21,8 +21,10 @@ from itertools import takewhile
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from restante.lifecycle import LockedEvent
+from restante.inbox import indexes
+from restante.lifecycle import LockedEvent, State
 from restante.models.callbacks import Callback, CallbackFailure
+from restante.models.inbox import Inbox, QueueEntry
 from restante.storage.clock import database_now
 
 
@@ -98,6 +100,25 @@ class EventChooser:
                 CallbackFailure.event_id.in_(event_ids),
             )
             self._failures = {row.event_id: row for row in self._session.scalars(query)}
+
+
+def is_backlog_failing(session: Session, hook: Callback, event_id: bytes) -> bool:
+    """Return whether another event has failed since the last success, and more wait for a key.
+
+    Each event of an ordering key looks like the only one when its turn comes.
+    """
+    other_failures = (
+        select(CallbackFailure.event_id)
+        .join(Callback, Callback.callback_id == CallbackFailure.callback_id)
+        .where(
+            CallbackFailure.callback_id == hook.id,
+            CallbackFailure.event_id != event_id,
+            CallbackFailure.first_position > Callback.accepted_position,
+        )
+    )
+    waiting = indexes.select_in_states(State.WAITING).where(Inbox.recipient_id == hook.agent_id)
+    waiting = waiting.with_only_columns(QueueEntry.sequence_number)
+    return bool(session.scalar(select(other_failures.exists() & waiting.exists())))
 
 
 def record_failure(

@@ -51,6 +51,7 @@ PAUSES_SECONDS = (2, 6, 20, 36)
 POSITIONS_PER_LEASE = 1000
 """More than the deliveries of one lease, so that positions only grow."""
 _EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
+_UNAVAILABLE_STATUSES = frozenset({429, 502, 503})
 _SECONDS = re.compile(r"[0-9]+")
 
 
@@ -180,6 +181,13 @@ class DeliveryResult:
         """Return whether the receiver may have got the request, but sent no response of its own."""
         is_broken = self.cause is NetworkCause.PROTOCOL or self.status == HTTPStatus.BAD_GATEWAY
         return is_broken or self.is_timeout
+
+    @property
+    def is_unavailable(self) -> bool:
+        """Return whether the endpoint was down or turned the request away, so that no work ran."""
+        if self.status is None:
+            return not self.is_unanswered
+        return self.outcome is DeliveryOutcome.FAILED and self.status in _UNAVAILABLE_STATUSES
 
     @property
     def is_ambiguous(self) -> bool:

@@ -93,7 +93,7 @@ def load_health(session: Session, admin: AdminCaller, hooks: Sequence[Callback])
     rejected = {
         hook.id: event_ids_of(latest_failures(attempts[hook.id]))
         for hook in hooks
-        if hook.rejections and not hook.failures
+        if (hook.rejections or hook.failures) and (hook.next_try_at or now) <= now
     }
     delays = _load_delays(session, set().union(*rejected.values()))
     for hook in hooks:

@@ -18,11 +18,13 @@ from typing import Protocol, TypeVar
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
+from restante.accounts.throttle import refund_claim
 from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import scheduler
 from restante.callbacks.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.callbacks.attempts import end_lease, record_attempt, release_unsent
+from restante.callbacks.bad_events import is_backlog_failing
 from restante.callbacks.challenge import ChallengeFailure, new_challenge
 from restante.callbacks.challenger import Challenger
 from restante.callbacks.circuit_breaker import next_concurrency
@@ -237,6 +239,8 @@ class Relay:
             return LeaseProgress(continues=False, seconds=0.0)
         record = partial(record_attempt, final_concurrency=final_concurrency)
         continues = self._run_with_retry(lease, lambda s: record(s, lease, delivery, result))
+        if delivery.event_id is not None and result.is_unavailable:
+            self._run_with_retry(lease, lambda s: refund_claim(s, delivery.agent.id))
         return LeaseProgress(continues=continues, seconds=result.seconds)
 
     def _post_and_classify(
@@ -251,14 +255,26 @@ class Relay:
         can_use_attempt = evidence.is_suspect or evidence.is_only_event
         was_up = can_use_attempt and evidence.stops_endpoint and self._is_up(lease, delivery)
         result = self.post(lease, delivery)
-        is_lone_timeout = evidence.is_only_event and result.is_timeout
-        if not (result.is_ambiguous and (evidence.is_suspect or is_lone_timeout)):
+        if not self._may_be_at_fault(lease, delivery, result):
             return result
         has_stopped_again = evidence.stops_endpoint and result.is_unanswered
         is_up = was_up if has_stopped_again else self._is_up(lease, delivery)
         if is_up:
             return replace(result, outcome=DeliveryOutcome.REFUSED)
         return replace(result, stopped_endpoint=result.is_unanswered)
+
+    def _may_be_at_fault(
+        self, lease: scheduler.CallbackLease, delivery: Delivery, result: DeliveryResult
+    ) -> bool:
+        """Return whether a failure counts against its event, provided that the endpoint is up."""
+        if delivery.event_id is None or not result.is_ambiguous:
+            return False
+        if delivery.evidence.is_suspect:
+            return True
+        if not (delivery.evidence.is_only_event and result.is_timeout):
+            return False
+        check = partial(is_backlog_failing, hook=lease.callback, event_id=delivery.event_id)
+        return not self._run_with_retry(lease, check)
 
     def _is_up(self, lease: scheduler.CallbackLease, delivery: Delivery) -> bool:
         """Return whether the endpoint answers several challenges in a row. Nothing is recorded."""

@@ -152,6 +152,39 @@ def test_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> None:
     assert (endpoint.list_states(), endpoint.count_runs(0)) == ([QUARANTINED], 5)
 
 
+def test_handler_that_hangs_does_not_quarantine_a_whole_ordering_key(endpoint: Endpoint) -> None:
+    fail_first(endpoint, 4, FailureCause.TIMEOUT)
+    endpoint.publish(4, ordering_key="k", max_attempts=1)
+    endpoint.run(10 * MINUTE)
+    assert endpoint.list_states() == [("quarantined", 1)] + [UNTOUCHED] * 3
+
+
+def test_each_only_event_uses_attempts_if_it_times_out(endpoint: Endpoint) -> None:
+    fail_first(endpoint, 2, FailureCause.TIMEOUT)
+    for _ in range(2):
+        endpoint.publish(max_attempts=1)
+        endpoint.run(MINUTE)
+    assert endpoint.list_states() == [("quarantined", 1)] * 2
+
+
+def test_outage_does_not_use_up_the_hourly_limit(endpoint: Endpoint) -> None:
+    endpoint.inbox.set_limits(max_claims_per_hour=3)
+    endpoint.gateway = lambda: 502
+    endpoint.publish(4)
+    endpoint.run(5 * MINUTE)
+    endpoint.gateway = lambda: None
+    endpoint.run(15 * MINUTE)
+    assert endpoint.list_states().count(COMPLETED) == 3
+
+
+def test_hourly_limit_bounds_the_runs_of_a_failing_handler(endpoint: Endpoint) -> None:
+    endpoint.inbox.set_limits(max_claims_per_hour=3)
+    fail_first(endpoint, 4)
+    endpoint.publish(4)
+    endpoint.run(5 * MINUTE)
+    assert len(endpoint.requests) == 3
+
+
 def test_only_event_uses_no_attempt_if_every_request_times_out(endpoint: Endpoint) -> None:
     endpoint.gateway = lambda: FailureCause.TIMEOUT
     endpoint.publish(max_attempts=1)
