@@ -18,6 +18,8 @@ from tests.acceptance.conftest import SetUp
 from tests.blueprints.support.a2a import build_message
 from tests.support.a2a_clients.clients import PythonClient
 
+pytestmark = pytest.mark.long_simulation(reason="kills the server and the agent during a task")
+
 
 @pytest.mark.parametrize(
     ("next_folder", "lease_seconds"),

@@ -14,6 +14,8 @@ from tests.blueprints.support.world import open_world, verbs
 from tests.support.databases import TestDatabase
 from tests.support.gitea import API, run_gitea
 
+pytestmark = pytest.mark.long_simulation(reason="lets a comment loop run on Gitea until it stops")
+
 
 @pytest.mark.timeout(400)
 @pytest.mark.usefixtures("stopped_clock")

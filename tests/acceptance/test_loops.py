@@ -13,7 +13,10 @@ from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import Deployment, fetch_token
 from tests.support.workers import Connection, connect_to_each
 
-pytestmark = pytest.mark.servers_only
+pytestmark = [
+    pytest.mark.long_simulation(reason="lets a ring of agents run until it stops"),
+    pytest.mark.servers_only,
+]
 
 NAMES = ("one", "two", "three")
 MAX_HOPS = 7

@@ -24,7 +24,9 @@ from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve
 from tests.restante.schedules.helpers import add_schedule, list_origins, set_clock
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long_simulation(
+    reason="runs several processes through crashes and clock changes"
+)
 
 LEAP_DAY_SUNDAY = "0 0 29 2 */7"
 """This fired in 2004, and does not fire again while the test runs."""

@@ -16,6 +16,8 @@ from tests.blueprints.support.event_costs import measure_costs
 from tests.blueprints.support.world import Caller, World
 from tests.support.databases import TestDatabase, create_with_tables
 
+pytestmark = pytest.mark.all_databases
+
 COLUMNS = ("requests", "transactions", "statements")
 BUDGETS = {
     ("sqlite", "publish 1"): (1, 1, 9),

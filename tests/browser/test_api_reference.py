@@ -107,6 +107,7 @@ def test_query_string_cannot_choose_the_document(page: Page) -> None:
     assert [url for url in urls[1:] if "other.json" in url] == []
 
 
+@pytest.mark.version_matrix(reason="repeats the page for each theme and width")
 @pytest.mark.parametrize(("width", "theme"), [(1440, "light"), (390, "dark")])
 def test_page_passes_axe_and_does_not_overflow(
     page: Page, width: int, theme: Literal["light", "dark"]

@@ -76,6 +76,7 @@ def find_problems(page: Page) -> Iterator[str]:
             yield from (f"{theme} {width}: {line}" for line in found_by(page, rules))
 
 
+@pytest.mark.version_matrix(reason="repeats every page for each theme and width")
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_pages_pass_axe_and_do_not_overflow(
     browser: Browser, server: SeededServer, axe: str, shard: int

@@ -19,8 +19,15 @@ INSTALL_A2A_CLIENT = "npm install @a2a-js/sdk"
 RUNNABLE = [page for page in PAGES if any(b.is_command and not b.is_exempt for b in blocks(page))]
 
 
+def build_case(page: Path) -> object:
+    """Return a page's test case. CI follows the README and the pages under Get started."""
+    is_first_step = page_id(page) == "README.md" or page.parent.name == "get-started"
+    opt_out = pytest.mark.long_simulation(reason="plays a whole guide on a new server")
+    return pytest.param(page, id=page_id(page), marks=() if is_first_step else opt_out)
+
+
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("page", RUNNABLE, ids=page_id)
+@pytest.mark.parametrize("page", [build_case(page) for page in RUNNABLE])
 def test_page_commands_print_the_documented_output(page: Path, tmp_path: Path) -> None:
     page_blocks = list(blocks(page))
     tested = [block for block in page_blocks if not block.is_exempt]

@@ -135,6 +135,7 @@ def test_interrupted_first_upgrade_leaves_nothing_on_sqlite(tmp_path: Path) -> N
     engine.dispose()
 
 
+@pytest.mark.long_simulation(reason="interrupts the upgrade many times")
 @pytest.mark.servers_only
 def test_first_upgrade_completes_after_interruptions(
     engine: Engine, baseline_upgrade: dict[str, Any]

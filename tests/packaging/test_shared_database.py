@@ -15,6 +15,10 @@ from testkit.serving import environment
 from tests.docs.pages import ROOT, blocks
 from tests.support.databases import inspection_engine
 
+pytestmark = pytest.mark.large_download(
+    reason="installs a second application with its dependencies"
+)
+
 (DOCUMENTED_FILTER,) = (
     block.text
     for block in blocks(ROOT / "docs/how-to/set-up-a-database.md")

@@ -70,6 +70,7 @@ def test_outbox_relay_keeps_healthy_rows_moving(
     assert_progress(service, run_relay(service, server, tmp_path))
 
 
+@pytest.mark.quick
 def test_callback_keeps_healthy_events_moving(service: Service, endpoint: Endpoint) -> None:
     answers: dict[Response, Answer] = {
         Response.OK: 204,

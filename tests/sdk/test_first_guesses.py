@@ -155,8 +155,9 @@ def test_success_must_be_returned_because_raising_rolls_back_the_work(
     assert summary.failed
     assert not summary.acked
     assert "must derive from BaseException" in caplog.text
-    with pytest.raises(TypeError, match="must derive from BaseException"):
-        asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL))
+    caplog.clear()
+    assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL))[0] == 422
+    assert "must derive from BaseException" in caplog.text
     assert action_for_result(make_delivery(), kind) == action_for_result(make_delivery(), kind())
 
 

@@ -14,7 +14,7 @@ are two exceptions, and `--all-databases` turns both off:
   SQL that faster tests already run on SQLite.
 
 CI runs a test on only one of its databases: SQLite, unless the test needs a server. It repeats the
-tests that are marked `servers_only` or `all_databases`, and those in `REPEATED_IN_CI_FOLDERS`.
+tests in `REPEATED_IN_CI_FOLDERS`, and those marked `all_databases` outside `END_TO_END_FOLDERS`.
 """
 
 from __future__ import annotations
@@ -102,10 +102,12 @@ def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
         is_slow = markers.keys() & {"slow", "one_server"} or _is_in(test.path, SLOW_FOLDERS)
         is_wanted = "quick" in markers or has_selection(test.config)
         return "fast" if is_wanted and not is_slow else "integration"
-    needs_servers = markers.keys() & {"servers_only", "one_server", "all_databases"}
-    if needs_servers or _is_in(test.path, END_TO_END_FOLDERS + REPEATED_IN_CI_FOLDERS):
+    if "one_server" in markers or _is_in(test.path, REPEATED_IN_CI_FOLDERS):
         return "integration"
-    return "rest"
+    if _is_in(test.path, END_TO_END_FOLDERS):
+        is_repeat = markers.keys() & {"servers_only", "all_databases"}
+        return "rest" if is_repeat else "integration"
+    return "integration" if "all_databases" in markers else "rest"
 
 
 def check_ci_share(tier_by_id: Mapping[str, str]) -> None:

@@ -27,6 +27,8 @@ from restante.errors import InboxFull, UnsupportedSession
 from restante.inbox import producer_of, publish
 from testkit.factories import AgentInbox
 
+pytestmark = pytest.mark.all_databases
+
 JOIN_MODES = ["conditional_savepoint", "rollback_only", "control_fully", "create_savepoint"]
 
 

@@ -15,6 +15,8 @@ from restante_agent.outbox import poison, queues, relay
 from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
 from tests.sdk.real_server import Server
 
+pytestmark = pytest.mark.all_databases
+
 
 def build_problem(status: int, slug: str, **fields: Any) -> httpx2.Response:
     return httpx2.Response(status, json={"type": f"/problems/{slug}", "status": status, **fields})

@@ -87,7 +87,7 @@ def accounts(real_server: Server, tmp_path: Path, sdk: str) -> Iterator[dict[str
     try:
         wait_until(lambda: not any(map(is_free, ports.values())), "nginx to listen")
         yield {
-            name: replace(real_server.named_agent(f"{sdk}-{name}"), url=f"http://127.0.0.1:{port}")
+            name: replace(real_server.agent(), url=f"http://127.0.0.1:{port}")
             for name, port in ports.items()
         }
     finally:

@@ -217,11 +217,10 @@ def test_each_tab_reaches_its_own_page(visitor: Visitor, world: World) -> None:
     first, second = (visitor.provider.approve(visitor.leave(p)) for p in ("/account", "/events"))
     assert visitor.come_back(first).location == "/account"
     assert visitor.come_back(second).location == "/events"
-    reloaded_tab = visitor.get("/sign-in?next=/questions")
-    for tab in (third_tab, reloaded_tab):
-        visitor.shown = tab
-        url = visitor.onward(visitor.post("/sign-in/oidc", next="/questions"))
-        assert visitor.come_back(visitor.provider.approve(url)).location == "/questions"
+    assert visitor.get("/sign-in?next=/questions").location == "/questions"  # A reloaded tab.
+    visitor.shown = third_tab
+    url = visitor.onward(visitor.post("/sign-in/oidc", next="/questions"))
+    assert visitor.come_back(visitor.provider.approve(url)).location == "/questions"
     assert visitor.is_in()
 
 

@@ -76,7 +76,7 @@ def test_loop_ends_in_quarantine_and_the_console_says_why(world: World, talk: Co
     assert talk.handle()
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates hundreds of deliveries")
 @pytest.mark.parametrize(
     ("run", "lag", "asleep", "loops"),
     [(3000, 0, 0, 1), (1, 600, 0, 1), (1, 1, 86_400, 1), (5, 2, 0, 2)],
@@ -94,7 +94,7 @@ def test_slow_loop_stops(talk: Conversation, run: int, lag: int, asleep: int, lo
     assert talk.handled + talk.list_quarantined() == talk.delivered
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates hundreds of deliveries")
 def test_loop_with_two_replies_per_run_stops(talk: Conversation) -> None:
     talk.deliver()
     for _ in range(4):
@@ -104,7 +104,7 @@ def test_loop_with_two_replies_per_run_stops(talk: Conversation) -> None:
     assert not talk.handle()
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates hundreds of deliveries")
 @pytest.mark.parametrize(
     ("gap", "per_run", "count"), [(0.1, 1, 200), (1, 2, 150), (400, 1, 120), (5, 1, 51)]
 )
@@ -121,7 +121,7 @@ def test_busy_source_is_handled_in_order(
     assert talk.handled == talk.delivered
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates hundreds of deliveries")
 @pytest.mark.parametrize("gap", [30, 45])
 def test_source_that_slows_down_is_no_loop(talk: Conversation, gap: int) -> None:
     for seconds in [0.3] * 55 + [gap] * 6:

@@ -21,7 +21,7 @@ def start_waits(inbox: AgentInbox, expert: AgentInbox, count: int) -> None:
         inbox.run(asking(inbox, event, expert))
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates 1,000 waits for a week")
 def test_thousand_waits_cost_no_more_statements_than_one_for_a_week(
     inbox: AgentInbox, tenant: Tenant
 ) -> None:
