@@ -97,7 +97,7 @@ def test_fast_tier_takes_tests_without_a_database() -> None:
 
 
 @pytest.mark.parametrize(
-    ("folder", "marker", "backend", "expected"),
+    ("folder", "marker", "kind", "expected"),
     [
         ("new_folder", None, "sqlite", "integration"),
         ("new_folder", None, "mysql", "rest"),
@@ -111,9 +111,9 @@ def test_fast_tier_takes_tests_without_a_database() -> None:
     ],
 )
 def test_new_test_runs_in_ci_unless_it_opts_out(
-    folder: str, marker: pytest.MarkDecorator | None, backend: str, expected: str
+    folder: str, marker: pytest.MarkDecorator | None, kind: str, expected: str
 ) -> None:
-    test = make_test(folder, marker, backend=backend)
+    test = make_test(folder, marker, backend=kind)
     test.config.args_source = pytest.Config.ArgsSource.TESTPATHS
     test.config.option = SimpleNamespace(keyword="")
     assert tiers.choose_tier(test, "mariadb") == expected

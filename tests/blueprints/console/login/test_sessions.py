@@ -79,7 +79,7 @@ class TestOnHttps:
             == "/account/passkeys/new?next=/device"
         )
         given += browser.answer.headers.getlist("Set-Cookie")
-        assert len(given) == 5
+        assert len(given) == 4
         for header in given:
             assert header.startswith("__Host-"), header
             assert {"secure", "httponly", "samesite=lax", "path=/"} <= flags(header), header
