@@ -52,6 +52,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
+from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.waits import InboxAccess, Wait, WaitReason, list_waits, load_access
 from restante.schedules.manage import list_self_paused
@@ -276,9 +277,10 @@ def load_alerts(
     depths = measure(session, admin.tenant_id)
     depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
     ids = [depth.recipient_id for depth in depths]
-    deepest = load_agents(session, admin.tenant_id, ids[:MAX_INBOXES])
-    others = _list_held_agents(session, admin.tenant_id, depths[MAX_INBOXES:], now)
-    checked = inbox_reports.load_overviews(session, deepest + others, now)
+    held_ids = _load_held_ids(session, admin.tenant_id, depths, now, snapshot)
+    others = [agent_id for agent_id in ids[MAX_INBOXES:] if agent_id in held_ids]
+    agents = load_agents(session, admin.tenant_id, ids[:MAX_INBOXES] + others)
+    checked = inbox_reports.load_overviews(session, agents, now)
     overviews = checked[:MAX_INBOXES]
     not_removed = [item for item in checked if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
@@ -318,6 +320,30 @@ def load_alerts(
         to_approve=review(status=CallbackStatus.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,
     )
+
+
+def _load_held_ids(
+    session: Session,
+    tenant_id: bytes,
+    depths: Sequence[InboxDepth],
+    now: datetime,
+    snapshot: DepthSnapshot | None,
+) -> set[bytes]:
+    """Return the ids of the inboxes to check even if they are not among the deepest.
+
+    The search reads the whole backlog, so with a snapshot it runs only as often as a full count.
+    """
+    quarter = slot_start(now, QUARTER_HOUR)
+    searches = {} if snapshot is None else snapshot.held
+    searched_in, found = searches.get(tenant_id, (None, set()))
+    if searched_in != quarter:
+        held = _list_held_agents(session, tenant_id, depths[MAX_INBOXES:], now)
+        # Others can overtake the deepest inboxes before the next search.
+        found = {agent.id for agent in held} | {
+            depth.recipient_id for depth in depths[:MAX_INBOXES]
+        }
+        searches[tenant_id] = quarter, found
+    return found
 
 
 def _list_held_agents(
