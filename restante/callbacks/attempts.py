@@ -57,6 +57,8 @@ from restante.storage.pagination import Page, fetch_page
 
 RELEASE_DELAY = timedelta(seconds=1)
 """The delay of a release. Repeated releases without a delay would quarantine a harmless event."""
+RECHECK_INTERVAL = timedelta(seconds=30)
+"""How often a failing callback looks for a new event while all others are in their backoff."""
 
 _STORED_HEADERS = frozenset({"Content-Type", "Signature-Input", "webhook-id", "webhook-timestamp"})
 """The other headers are signatures, or derive from content that can be redacted or erased."""
@@ -148,7 +150,7 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     hook.circuit = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.IDLE]
     if hook.circuit is Circuit.OPEN and hook.retry_at is not None and hook.retry_at > now:
         # Every event is in its backoff, but a new one must not wait for that.
-        hook.due_at = min(hook.retry_at, now + compute_pause(hook.failures))
+        hook.due_at = min(hook.retry_at, now + RECHECK_INTERVAL)
     session.flush()
 
 
