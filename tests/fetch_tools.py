@@ -67,6 +67,10 @@ TOOLS: dict[str, Callable[[], object]] = {
 }
 
 OUTSIDE_CI = (
+    "Alertmanager",
+    "GNOME Keyring",
+    "gitea",
+    "traefik",
     "SmolLM2",
     "llama-server",
     "mysql-8.0",

@@ -27,6 +27,8 @@ from tests.support.a2a_clients.clients import (
     PythonClient,
 )
 
+pytestmark = pytest.mark.version_matrix(reason="repeats each call for each official A2A client")
+
 INVALID_PARAMS = {PythonClient: "InvalidParamsError", JavaScriptClient: "RequestMalformedError"}
 
 

@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import httpx
+import pytest
 
 from testkit import debian
 from testkit.ports import free_port, is_free
@@ -15,6 +16,10 @@ from testkit.waiting import wait_until
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import call
 from tests.acceptance.test_sources import run_agent
+
+pytestmark = pytest.mark.long_simulation(
+    reason="waits for the real Alertmanager to repeat an alert"
+)
 
 TOKEN = "a" * 32
 ALERT = {

@@ -18,6 +18,10 @@ from restante.storage.transaction import Database
 from testkit.serving import RestanteCommand, Served
 from tests.acceptance.deployment import Deployment, call, fetch_token
 
+pytestmark = pytest.mark.version_matrix(
+    reason="copies an installation between each pair of databases"
+)
+
 
 @pytest.mark.timeout(300)
 @pytest.mark.all_databases

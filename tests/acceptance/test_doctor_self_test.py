@@ -27,6 +27,10 @@ from restante_server.cli import main
 from testkit.serving import RestanteCommand, Served
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.long_simulation(
+    reason="builds and breaks an installation for each finding"
+)
+
 # Each process that commits leaves a mark, which the cleanup job prunes later.
 NOT_FROM_SELF_TEST = {"restante_server_key", "restante_database_epoch", "restante_commit_mark"}
 SERVERS_OWN = {"restante_node", "restante_sample"}

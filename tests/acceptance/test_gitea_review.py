@@ -24,7 +24,10 @@ from tests.support.gitea import API, OWNER, run_gitea
 from tests.support.github import FINDING, REVIEW, review
 from tests.support.scripted_model import Json, Model, Reply, serve_model
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays pull requests on Gitea with both coding agents"),
+    pytest.mark.timeout(400),
+]
 
 TITLE = "Add the average price"
 QUESTION = "Post this review?"
@@ -127,7 +130,6 @@ def test_private_pull_request_causes_only_wanted_work(tutorial: Tutorial) -> Non
     assert QUESTION not in tutorial.read("/questions")
 
 
-@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_only_the_teams_forks_of_a_public_repository_are_reviewed(
     tutorial: Tutorial, harness: str

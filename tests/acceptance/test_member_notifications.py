@@ -19,6 +19,8 @@ from tests.restante.member_notifications.test_notifier import Team
 from tests.support.databases import TestDatabase
 from tests.support.ntfy import run_ntfy
 
+pytestmark = pytest.mark.long_simulation(reason="plays 50 questions on two servers")
+
 
 @pytest.fixture
 def database(backend: str, migrated_database_url: str) -> Iterator[TestDatabase]:

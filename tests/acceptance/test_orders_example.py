@@ -28,6 +28,8 @@ from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import Deployment
 from tests.docs.pages import ROOT
 
+pytestmark = pytest.mark.long_simulation(reason="plays a shop with two agents")
+
 EXAMPLE = ROOT / "examples" / "orders"
 
 

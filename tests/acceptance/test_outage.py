@@ -14,6 +14,8 @@ from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, upgraded
 from tests.acceptance.deployment import Deployment, call
 
+pytestmark = pytest.mark.long_simulation(reason="plays a database outage under open streams")
+
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Server]:

@@ -29,6 +29,8 @@ from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.api_common.test_signed_served import Caller
 
+pytestmark = pytest.mark.long_simulation(reason="plays a key rotation through several restarts")
+
 NEWER_KEY = "another-secret-key-for-tests-that-is-long"
 SCOPE = "agent:main:read"
 

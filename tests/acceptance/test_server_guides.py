@@ -19,6 +19,8 @@ from testkit.serving import RestanteCommand, environment
 from tests.docs.pages import ROOT, blocks
 from tests.support.session import known_url
 
+pytestmark = pytest.mark.long_simulation(reason="plays the guides for setup, backup and restore")
+
 PASSWORD = "the-users-own"
 DOCUMENTED_URL = "mysql://restante:…@127.0.0.1/restante"
 

@@ -27,7 +27,7 @@ from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.restante.snapshot import snapshot
 from tests.support.databases import empty_tables
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long_simulation(reason="kills many requests during their commit")
 
 PATH_PREFIXES = (
     *(f"{A}/inbox", f"{A}/events", f"{A}/memory", "/api/v1/events", "/api/v1/rooms"),

@@ -75,9 +75,9 @@ def test_stored_payload_beyond_the_depth_limit_is_readable(world: World, alice: 
     assert read_payloads(alice, made.public_id) == [json.loads(nested(200))] * 4
 
 
+@pytest.mark.long_simulation(reason="fuzzes the stored values")
 @hypothesis_settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(payload=OBJECTS, progress=OBJECTS, result=VALUES)
-@pytest.mark.slow
 def test_any_payload_progress_and_result_can_be_read(
     alice: Caller, payload: str, progress: str, result: str
 ) -> None:

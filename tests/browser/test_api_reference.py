@@ -16,7 +16,10 @@ from tests.browser.test_console_pages import overflow_pixels
 from tests.support import axe_core
 from tests.support.chromium import STEP_MILLISECONDS
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.version_matrix(reason="renders the whole API for each language, theme and width"),
+    pytest.mark.timeout(400),
+]
 CLAIM_LINK = "/api/docs#tag/claims/claim_events"
 REPORT_VIOLATIONS = """document.addEventListener("securitypolicyviolation",
     (event) => console.error(`CSP violation: ${event.violatedDirective} ${event.blockedURI}`))"""
@@ -107,7 +110,6 @@ def test_query_string_cannot_choose_the_document(page: Page) -> None:
     assert [url for url in urls[1:] if "other.json" in url] == []
 
 
-@pytest.mark.version_matrix(reason="repeats the page for each theme and width")
 @pytest.mark.parametrize(("width", "theme"), [(1440, "light"), (390, "dark")])
 def test_page_passes_axe_and_does_not_overflow(
     page: Page, width: int, theme: Literal["light", "dark"]

@@ -23,7 +23,10 @@ from tests.support.axe_core import found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays failing agents and their conversations"),
+    pytest.mark.timeout(400),
+]
 HANDLER = """
 import json, sys
 def descend(payload, depth):

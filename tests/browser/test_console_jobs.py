@@ -67,6 +67,7 @@ def status(server: SeededServer, path: str) -> Any:
     return response.json
 
 
+@pytest.mark.long_simulation(reason="redrives over 1,000 events in a browser")
 def test_bulk_redrive_requeues_failed_events(
     server: SeededServer, page: Page, failure_count: int
 ) -> None:

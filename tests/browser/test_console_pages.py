@@ -23,7 +23,12 @@ from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
 from tests.support.session import known_url
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.version_matrix(
+        reason="repeats the pages of a large tenant for each theme and width"
+    ),
+    pytest.mark.timeout(400),
+]
 SHARDS = 4
 """The pages are split among this many tests, so that each ends well before its timeout."""
 DOCS = (
@@ -76,7 +81,6 @@ def find_problems(page: Page) -> Iterator[str]:
             yield from (f"{theme} {width}: {line}" for line in found_by(page, rules))
 
 
-@pytest.mark.version_matrix(reason="repeats every page for each theme and width")
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_pages_pass_axe_and_do_not_overflow(
     browser: Browser, server: SeededServer, axe: str, shard: int

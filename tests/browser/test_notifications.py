@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import Browser
 
 from testkit.serving import RestanteCommand, Served
@@ -14,6 +15,8 @@ from tests.browser.test_passkeys import check_page, press
 from tests.support.axe_core import script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.ntfy import run_ntfy
+
+pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a real ntfy server")
 
 
 def test_member_sets_up_a_protected_ntfy_topic(

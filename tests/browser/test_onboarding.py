@@ -20,7 +20,10 @@ from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
 
-pytestmark = pytest.mark.timeout(200)
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats the first event for each kind of client"),
+    pytest.mark.timeout(200),
+]
 JAVASCRIPT_SDK = Path(__file__).parents[2] / "sdk/js"
 RunSnippets = Callable[[str], Process]
 

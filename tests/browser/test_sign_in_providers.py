@@ -25,7 +25,10 @@ PEOPLE = [
     {"sub": "nobody", "email": "nobody@example.com", "email_verified": True},
     {"sub": "unverified", "email": "unverified@example.com", "email_verified": False},
 ]
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats the sign-in for each identity provider"),
+    pytest.mark.timeout(400),
+]
 
 
 class AtNpm:

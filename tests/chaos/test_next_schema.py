@@ -19,6 +19,8 @@ from testkit.serving import RestanteCommand, Served
 from tests.acceptance.deployment import Deployment, call, fetch_token
 from tests.support.schemas import write_next_release
 
+pytestmark = pytest.mark.version_matrix(reason="runs this release on the next one's schema")
+
 ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 
 

@@ -8,6 +8,8 @@ import pytest
 
 from tests.chaos.restoring import drill, drill_full_tenant
 
+pytestmark = pytest.mark.long_simulation(reason="rehearses the restore of a full tenant")
+
 
 @pytest.mark.timeout(300)
 def test_readers_without_epoch_are_notified_of_restore(tmp_path: Path) -> None:

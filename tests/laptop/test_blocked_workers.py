@@ -11,6 +11,8 @@ from tests.laptop.simulator import Laptop, Simulation, wait_for
 from tests.sdk_js.node_tests import with_package
 from tests.support.npm import node
 
+pytestmark = pytest.mark.long_simulation(reason="lets two workers lose their leases in turn")
+
 MAX_ATTEMPTS = 3
 # Each run but the last blocks until the other worker has started the next one.
 BLOCK = f"""\

@@ -95,6 +95,7 @@ def test_a_second_upgrade_changes_nothing(migrated: Engine) -> None:
     assert {table.name: parts(migrated, table.name) for table in metadata.sorted_tables} == first
 
 
+@pytest.mark.slow
 def test_migrations_only_add(empty_database_url: str) -> None:
     """Release N must keep working on the schema of release N+1."""
     engine = make_engine(empty_database_url)

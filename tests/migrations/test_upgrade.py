@@ -207,6 +207,7 @@ def test_upgrade_stops_when_it_loses_the_lock(
     assert describe(engine) == baseline_upgrade
 
 
+@pytest.mark.long_simulation(reason="interrupts and repeats a whole upgrade")
 @pytest.mark.servers_only
 def test_upgrade_completes_after_sigterm(
     engine: Engine, start: Start, baseline_upgrade: dict[str, Any]

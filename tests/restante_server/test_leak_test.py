@@ -61,6 +61,7 @@ def leaks(engine: Engine) -> dict[str, str]:
     return found
 
 
+@pytest.mark.long_simulation(reason="repeats the leak test")
 @pytest.mark.all_databases
 def test_correct_build_passes_repeatedly(engine: Engine) -> None:
     assert leaks(engine) == {}
@@ -100,6 +101,7 @@ def _deleting_quarantined(real: Callable[..., Any]) -> Callable[..., Any]:
     return archive
 
 
+@pytest.mark.long_simulation(reason="runs the leak test on each broken build")
 @pytest.mark.parametrize(
     ("function", "broken", "caught"),
     [

@@ -104,7 +104,8 @@ def test_fast_tier_takes_tests_without_a_database() -> None:
         ("new_folder", pytest.mark.quick, "sqlite", "fast"),
         ("new_folder", pytest.mark.slow, "sqlite", "integration"),
         ("new_folder", pytest.mark.servers_only, "mariadb", "integration"),
-        ("new_folder", pytest.mark.all_databases, "mysql", "integration"),
+        ("new_folder", pytest.mark.all_databases, "mariadb", "integration"),
+        ("races", pytest.mark.servers_only, "mysql", "integration"),
         ("new_folder", pytest.mark.long_simulation(reason="a week"), "sqlite", "rest"),
         ("attacks", None, "mysql", "integration"),
         ("migrations", None, "mariadb", "integration"),
@@ -144,7 +145,6 @@ def test_listed_folders_exist() -> None:
         *tiers.SLOW_FOLDERS,
         *tiers.END_TO_END_FOLDERS,
         *tiers.ALL_DATABASES_FOLDERS,
-        *tiers.REPEATED_IN_CI_FOLDERS,
     )
     assert [folder for folder in folders if not (TESTS / folder).is_dir()] == []
 

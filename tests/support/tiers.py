@@ -13,8 +13,8 @@ are two exceptions, and `--all-databases` turns both off:
 - The other tests in `END_TO_END_FOLDERS` run only on MySQL. They check processes and HTTP, with
   SQL that faster tests already run on SQLite.
 
-CI runs a test on only one of its databases: SQLite, unless the test needs a server. It repeats the
-tests in `REPEATED_IN_CI_FOLDERS`, and those marked `all_databases` outside `END_TO_END_FOLDERS`.
+CI runs most tests on only one of their databases. It runs the races on both servers. It runs the
+migrations, and tests marked `all_databases` outside `END_TO_END_FOLDERS`, on SQLite and one server.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ MIN_CI_SHARE = 0.9
 SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "laptop", "packaging")
 END_TO_END_FOLDERS = ("acceptance", "attacks")
 ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
-REPEATED_IN_CI_FOLDERS = ("migrations", "races")
 
 
 def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) -> list[str]:
@@ -98,16 +97,18 @@ def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
         if not markers[name].kwargs.get("reason"):
             raise pytest.UsageError(f'{test.nodeid}: add reason="…" to the marker `{name}`.')
         return "rest"
-    if _find_database(test) in (None, fast_server if "servers_only" in markers else "sqlite"):
+    database = _find_database(test)
+    if database in (None, fast_server if "servers_only" in markers else "sqlite"):
         is_slow = markers.keys() & {"slow", "one_server"} or _is_in(test.path, SLOW_FOLDERS)
         is_wanted = "quick" in markers or has_selection(test.config)
         return "fast" if is_wanted and not is_slow else "integration"
-    if "one_server" in markers or _is_in(test.path, REPEATED_IN_CI_FOLDERS):
+    if "one_server" in markers or _is_in(test.path, ["races"]):
         return "integration"
     if _is_in(test.path, END_TO_END_FOLDERS):
         is_repeat = markers.keys() & {"servers_only", "all_databases"}
         return "rest" if is_repeat else "integration"
-    return "integration" if "all_databases" in markers else "rest"
+    is_repeated = "all_databases" in markers or _is_in(test.path, ["migrations"])
+    return "integration" if is_repeated and database in (fast_server, "postgresql") else "rest"
 
 
 def check_ci_share(tier_by_id: Mapping[str, str]) -> None:

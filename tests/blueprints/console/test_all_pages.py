@@ -125,6 +125,7 @@ def test_every_platform_page_passes_the_page_checks(world: World) -> None:
         check_page(browser, path)
 
 
+@pytest.mark.slow
 def test_templates_run_no_query_and_more_rows_add_no_statement(world: World) -> None:
     def count_statements() -> dict[str, int]:
         counts = {}

@@ -29,8 +29,14 @@ def no_fence(lifecycle: Any) -> None:
 
 def probe_with_same_event(bad_events: Any) -> None:
     """After a callback's failure, always send the first event of the inbox again."""
-    bad_events.EventChooser.is_probing = False
-    bad_events.EventChooser.choose = lambda _self, candidates: candidates
+
+    class FirstEventChooser(bad_events.EventChooser):
+        is_probing = False
+
+        def choose(self, candidates: Any) -> Any:
+            return candidates
+
+    bad_events.EventChooser = FirstEventChooser
 
 
 def commit_before_event(requests: Any) -> None:

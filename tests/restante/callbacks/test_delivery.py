@@ -150,7 +150,9 @@ def test_transport_failure_counts_only_against_the_callback(
 
 
 @pytest.mark.parametrize("mode", CallbackMode)
-@pytest.mark.parametrize("hours", [3, pytest.param(64, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "hours", [3, pytest.param(64, marks=pytest.mark.long_simulation(reason="a weekend"))]
+)
 def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
     hooks: Hooks, inbox: AgentInbox, mode: CallbackMode, hours: int
 ) -> None:

@@ -20,7 +20,7 @@ from testkit.waiting import wait_until
 from tests.sdk.cli.test_login import Machine, Member
 from tests.sdk.real_server import COMMAND, Server
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.large_download(reason="needs GNOME Keyring (230 MB)")
 secretstorage = pytest.importorskip("secretstorage", reason="Only Linux has a Secret Service.")
 
 # Without a service directory, the bus cannot start any program of the developer's desktop.

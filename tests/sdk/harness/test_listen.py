@@ -120,6 +120,7 @@ def test_codex_cannot_write_or_leave_the_folder_even_when_resumed(station: Works
         assert ("PUBLIC" in read and "touch: " in write) or "namespace" in read
 
 
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @both_harnesses
 def test_conversation_belongs_to_one_sender_and_key(
     station: Workstation, real_server: Server, harness: str
@@ -136,6 +137,7 @@ def test_conversation_belongs_to_one_sender_and_key(
     assert "OTHER-EVENT" not in station.latest_request
 
 
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @both_harnesses
 def test_deleted_corrupt_or_overfull_conversation_starts_again(
     station: Workstation, harness: str
@@ -157,6 +159,7 @@ def test_deleted_corrupt_or_overfull_conversation_starts_again(
     assert "FOURTH" in station.latest_request
 
 
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @pytest.mark.parametrize(("harness", "system"), [("claude", {}), ("codex", {}), ("codex", MACOS)])
 def test_harness_ends_with_a_killed_listener(
     station: Workstation, harness: str, system: dict[str, str]
@@ -180,6 +183,7 @@ def test_harness_ends_with_a_killed_listener(
     assert station.wait(event_id).result == "Done."
 
 
+@pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 @both_harnesses
 def test_silent_provider_is_an_outage(station: Workstation, harness: str) -> None:
     block_model(station)

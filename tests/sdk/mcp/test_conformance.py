@@ -16,7 +16,10 @@ from testkit.unavailable import skip_if_unavailable
 from tests.sdk.real_server import Server
 from tests.support.mcp_conformance.install import install_conformance_suite
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(120, func_only=True)]
+pytestmark = [
+    pytest.mark.long_simulation(reason="plays the whole MCP conformance suite"),
+    pytest.mark.timeout(120, func_only=True),
+]
 
 SCENARIOS: dict[tuple[str, str], set[str]] = {
     ("2026-07-28", "server-stateless"): {

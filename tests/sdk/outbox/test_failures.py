@@ -59,6 +59,7 @@ def test_relay_leaves_a_standby(
         assert database.fetch("SELECT pg_is_in_recovery()") == [(False,)]
 
 
+@pytest.mark.slow
 def test_relay_replaces_a_read_only_connection(
     outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
 ) -> None:

@@ -143,6 +143,7 @@ def test_every_reason_has_a_case() -> None:
     assert {reason for reason, *_ in CASES} == set(WaitReason)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reason", "hold", "explanation"), CASES)
 def test_receipt_event_and_inbox_give_the_reason(
     scene: Scene, admin: Browser, reason: str, hold: Callable[[Scene], Any], explanation: str

@@ -118,7 +118,9 @@ def test_sign_in_replaces_the_previous_session(
     world: World, browser: Browser, key: Authenticator
 ) -> None:
     previous = browser.cookie()
-    assert present(browser, key, "/sign-in?next=/members").headers["Location"] == "/members"
+    form = PasskeyForm.open(browser, "/sign-in")
+    response = form.submit(key.get(form.fetch_options()), next="/members")
+    assert response.headers["Location"] == "/members"
     assert browser.cookie() != previous
     assert actions(world)[-2:] == [("session.end", "done"), ("session.begin", "done")]
     assert audit_entries(world)[-1].reason == "passkey"

@@ -133,7 +133,7 @@ def test_source_that_slows_down_is_no_loop(talk: Conversation, gap: int) -> None
     assert not talk.list_quarantined()
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates a long conversation")
 def test_late_second_reply_does_not_hide_a_loop(talk: Conversation) -> None:
     talk.deliver()
     for _ in range(8):
@@ -143,7 +143,7 @@ def test_late_second_reply_does_not_hide_a_loop(talk: Conversation) -> None:
     assert len(talk.handled) <= 60
 
 
-@pytest.mark.slow
+@pytest.mark.long_simulation(reason="simulates a long conversation")
 def test_single_deliveries_after_a_burst_are_no_loop(talk: Conversation) -> None:
     for _ in range(51):
         talk.deliver()
