@@ -57,6 +57,14 @@ UNSETTLED = (
     f" WHERE state < 5 AND max_attempts <> {BAD_WEBHOOK_ATTEMPTS})"
     " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
 )
+UNSETTLED_KINDS = {
+    "for a callback": "max_attempts = 100",
+    "behind an ordering key": "state = 2",
+    "with a question": "question_id IS NOT NULL",
+    "whose question may be resumed": (
+        "question_id IN (SELECT event_id FROM restante_lease_lapse WHERE report_at IS NOT NULL)"
+    ),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,11 +264,21 @@ def _drain(deployment: SystemUnderTest) -> list[Violation]:
         if open_ones >= before:
             detail = (
                 f"No progress in {QUIET_SECONDS:.0f} s. Running producers plus unsettled events: "
-                f"{open_ones}"
+                f"{open_ones} ({_describe_unsettled(deployment)})"
             )
             found.append(Violation("all_settled", detail))
     deployment.end()
     return found
+
+
+def _describe_unsettled(deployment: SystemUnderTest) -> str:
+    counts = {
+        kind: deployment.number(
+            f"SELECT COUNT(*) FROM restante_agent_inbox WHERE state < 5 AND {sql}"
+        )
+        for kind, sql in UNSETTLED_KINDS.items()
+    }
+    return _format_counts(Counter(counts))
 
 
 def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
