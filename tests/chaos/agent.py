@@ -193,6 +193,9 @@ class Consumer:
         question = draw_publication(name, [self._draw.choice(self._agents)], 0, self._draw)
         question.pop("supersedes_key", None)
         question.pop("ordering_key", None)
+        # After a lapse on its last attempt, the asker waits a day for the holder to resume.
+        if question["max_attempts"] <= 2:
+            question.setdefault("expires_in_seconds", 5)
         for _ in range(self._draw.choice((1, 1, 2))):
             self._settle("release", named, ask=question)
 
