@@ -6,6 +6,7 @@ A new interpreter needs one or two seconds for imports, and the suite runs hundr
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
 import select
@@ -111,6 +112,7 @@ def run(
 def _template(kind: str) -> socket.socket:
     """Return a socket to the template process, which exits when the socket closes."""
     ours, its = socket.socketpair()
+    atexit.register(ours.close)
     with its:
         subprocess.Popen(
             [sys.executable, "-m", "testkit.template", str(its.fileno()), *kind.split()],
