@@ -24,6 +24,7 @@ from restante import __version__
 from restante_server import extensions, migrate
 from restante_server.app_root import APP_ROOT, MIGRATIONS
 from restante_server.config import Settings, load_settings
+from restante_server.demo.ports import DemoPorts
 from restante_server.serving.forwarded import ForwardedMiddleware
 from restante_server.templating import StripIndentation
 
@@ -46,19 +47,22 @@ BLUEPRINTS = (
 
 
 def create_app(
-    settings: Settings | None = None, *, local_demo: bool = False, with_migrate: bool = True
+    settings: Settings | None = None,
+    *,
+    local_demo: DemoPorts | None = None,
+    with_migrate: bool = True,
 ) -> Flask:
     """Create the application. Without `settings`, load them from the environment.
 
-    With `local_demo`, browsers on this machine skip re-authentication. It is not a setting, so that
-    no environment variable can turn it on. `with_migrate` adds Flask-Migrate, which
-    `restante serve` leaves out to start sooner.
+    With `local_demo`, browsers on this machine skip re-authentication, and callbacks may use its
+    ports. It is not a setting, so that no environment variable can turn it on. `with_migrate` adds
+    Flask-Migrate, which `restante serve` leaves out to start sooner.
     """
     settings = settings or load_settings()
     app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
-    app.config["LOCAL_DEMO"] = local_demo
+    app.config["LOCAL_DEMO"] = local_demo is not None
     # This applies to routes that do not declare their own limit.
     app.config["MAX_CONTENT_LENGTH"] = SMALL_BODY_BYTES
     app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
@@ -69,7 +73,7 @@ def create_app(
     # Show the fields of JSON examples in the same order as the API returns them.
     app.jinja_env.policies["json.dumps_kwargs"] = {"sort_keys": False, "ensure_ascii": False}
     app.jinja_env.add_extension(StripIndentation)
-    state = extensions.install(app, settings)
+    state = extensions.install(app, settings, local_demo)
     if with_migrate:
         migrate.init_app(app, extensions.db, MIGRATIONS)
     install_admission(app, is_public)

@@ -19,7 +19,7 @@ MAX_FILE_BYTES = 64 * 1024
 _SERVE_OPTIONS = {"HOST": "--host", "PORT": "--port", "WORKERS": "--workers"}
 # These variables belong to agents, to single commands and to the test suite.
 _OTHER_PROGRAMS = re.compile(
-    r"URL|PROJECT|STATE_DIR|CA_FILE|HEADERS|SOURCE_SECRET|(CLIENT|OUTBOX|TEST)_.*"
+    r"URL|PROJECT|STATE_DIR|CA_FILE|HEADERS|(CALLBACK|SOURCE)_SECRET|(CLIENT|OUTBOX|TEST)_.*"
 )
 # Kubernetes adds these for every Service whose name starts with "restante".
 _SERVICE_LINK = re.compile(r"(.*_)?(SERVICE_(HOST|PORT(_.*)?)|PORT_\d+_(TCP|UDP|SCTP)(_.*)?)")

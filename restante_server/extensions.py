@@ -43,6 +43,7 @@ from restante.egress.connection import (
     PooledResolver,
     create_tls_context,
 )
+from restante.egress.policy import Policy
 from restante.inbox.publishing.presence import PresenceCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
@@ -62,6 +63,7 @@ from restante.storage.group_commit import GroupCommitter
 from restante.storage.session import SESSION_OPTIONS, create_session, guard_objects
 from restante.storage.transaction import Database
 from restante_server.config import Settings
+from restante_server.demo.ports import DemoPorts
 from restante_server.engine_context import build_engine_context
 from restante_server.fairness.scheduler import (
     Scheduler,
@@ -113,8 +115,8 @@ def _yield_until_idle() -> None:
             idle()
 
 
-def make_egress(settings: Settings) -> Egress:
-    """Create the outbound HTTP client. Each process needs one."""
+def make_egress(settings: Settings, policy: Policy | None = None) -> Egress:
+    """Create the outbound HTTP client, by default with the settings' policy. Each process needs one."""
     resolver = system_resolver()
     proxy = settings.forward_proxy
     forward = None if proxy is None else ForwardProxy(*proxy, resolver)
@@ -124,7 +126,10 @@ def make_egress(settings: Settings) -> Egress:
         proxy=forward,
     )
     return Egress(
-        settings.egress_policy, resolver=resolver, connect=connector, before_wait=release_permit
+        policy or settings.egress_policy,
+        resolver=resolver,
+        connect=connector,
+        before_wait=release_permit,
     )
 
 
@@ -194,7 +199,7 @@ class AppState:
         return relying_party.RelyingParty(self.settings.public_url, self.settings.secret_keys)
 
 
-def install(app: Flask, settings: Settings) -> AppState:
+def install(app: Flask, settings: Settings, local_demo: DemoPorts | None = None) -> AppState:
     """Initialise the Flask extensions, then build the application's state and return it."""
     _install_database(app, settings)
     app.secret_key = settings.secret_keys[0]  # Flask derives the key of its session cookie from it.
@@ -216,7 +221,8 @@ def install(app: Flask, settings: Settings) -> AppState:
         )
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)
-    egress = make_egress(settings)
+    policy = settings.egress_policy
+    egress = make_egress(settings, local_demo.allow_in(policy) if local_demo else policy)
     state = AppState(
         settings=settings,
         database=database,

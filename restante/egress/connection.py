@@ -263,7 +263,7 @@ class Connector:
 
     def __call__(self, address: Address, target: Target, deadline: Deadline) -> Connection:
         """Connect to an address. After a CallFailed with the cause CONNECT, another address may be tried."""
-        # Only an identity provider on loopback may use http, and a proxy must not see that secret.
+        # Only loopback may use http, and a proxy must not see those unencrypted requests.
         proxy = self.proxy if target.scheme == "https" else None
         tcp = self._open_tcp(address, target.port, deadline, proxy)
         try:

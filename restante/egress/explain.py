@@ -98,11 +98,12 @@ def explain_url(
             remedy=_CONNECTION_REMEDIES.get(error.cause),
             addresses=findings,
         )
-    why = (
-        "the server's settings explicitly allow this host"
-        if policy.is_explicitly_allowed(target, purpose)
-        else "no egress rule blocks this URL"
-    )
+    if policy.is_demo_receiver(target, purpose):
+        why = "the running demo allows callbacks to this port"
+    elif policy.is_explicitly_allowed(target, purpose):
+        why = "the server's settings explicitly allow this host"
+    else:
+        why = "no egress rule blocks this URL"
     return UrlExplanation(url=url, allowed=True, reason=None, why=why, addresses=findings)
 
 

@@ -27,6 +27,7 @@ from restante.egress.url import (
 )
 
 DEFAULT_ALLOWED_PORTS = frozenset({443, 8443})
+SAMPLE_HOST = "127.0.0.1"
 LOOPBACK = tuple(map(ip_network, ("127.0.0.0/8", "0.0.0.0/32", "::1/128", "::/128")))
 
 
@@ -176,9 +177,10 @@ def _find_network(
 
 
 class Purpose(StrEnum):
-    """The kind of outbound request: to a callback, the identity provider or a client's document."""
+    """The kind of outbound request, which selects the policy's exceptions."""
 
     CALLBACK = "callback"
+    MEMBER_NOTIFICATION = "member_notification"
     OIDC = "oidc"
     CLIENT_DOCUMENT = "client_document"
 
@@ -187,17 +189,34 @@ MAX_RESPONSE_BYTES = {
     Purpose.CALLBACK: 4 * 1024,
     Purpose.OIDC: 512 * 1024,
     Purpose.CLIENT_DOCUMENT: 8 * 1024,
+    Purpose.MEMBER_NOTIFICATION: 4 * 1024,
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The ports, allowlist and other settings that decide which URLs may be called."""
+    """The ports, allowlist and other settings that decide which URLs may be called.
+
+    Attributes:
+        demo_port: The loopback port for the user's callback receiver, or None outside a local demo.
+        sample_port: The port of the demo's sample receiver, or None outside a local demo.
+    """
 
     ports: frozenset[int] = DEFAULT_ALLOWED_PORTS
     allowlist: Allowlist = field(default_factory=Allowlist)
     own: OwnHosts = field(default_factory=OwnHosts)
     issuer: Target | None = None
+    demo_port: int | None = None
+    sample_port: int | None = None
+
+    def is_demo_receiver(self, target: Target, purpose: Purpose = Purpose.CALLBACK) -> bool:
+        """Return whether this is a callback to one of the two receivers that a local demo allows."""
+        receivers = (
+            ("127.0.0.1", self.demo_port),
+            ("localhost", self.demo_port),
+            (SAMPLE_HOST, self.sample_port),
+        )
+        return purpose is Purpose.CALLBACK and (target.host, target.port) in receivers
 
     def is_issuer(self, target: Target, purpose: Purpose) -> bool:
         """Return whether this is an OIDC request to the issuer's host."""
@@ -206,17 +225,21 @@ class Policy:
         )
 
     def is_explicitly_allowed(self, target: Target, purpose: Purpose) -> bool:
-        """Return whether the settings allow this exact host, in the allowlist or as the OIDC issuer.
+        """Return whether this exact host is in the allowlist, the OIDC issuer or a demo receiver.
 
         Such a host is exempt from the rules on ports, names and private addresses. It still needs a
         secure scheme, and must not lead to a metadata service or to this installation.
         """
         entry = (target.host, target.port)
-        return entry in self.allowlist.hosts or self.is_issuer(target, purpose)
+        return (
+            entry in self.allowlist.hosts
+            or self.is_issuer(target, purpose)
+            or self.is_demo_receiver(target, purpose)
+        )
 
     def is_secure(self, target: Target, purpose: Purpose) -> bool:
-        """Return whether the scheme is https, or http to a loopback issuer that is configured with http."""
-        if target.scheme == "https":
+        """Return whether the scheme is https, or http to a demo receiver or a loopback http issuer."""
+        if target.scheme == "https" or self.is_demo_receiver(target, purpose):
             return True
         issuer = self.issuer
         return (
@@ -298,6 +321,13 @@ def check_address(
     in_own_network = own.contains(address) and not policy.is_issuer(target, purpose)
     if in_own_network or own.is_own_loopback_port(address, target.port):
         raise EgressRefused(BlockReason.OWN, f"{address} belongs to this Restante installation")
+    if (
+        policy.is_demo_receiver(target, purpose)
+        and not ip_addresses.unmap_ipv4(address).is_loopback
+    ):
+        raise EgressRefused(
+            BlockReason.PRIVATE_NAME, f"{target.host} resolves to {address}, which is not loopback"
+        )
     if (
         policy.is_explicitly_allowed(target, purpose)
         or policy.allowlist.find_network(address) is not None

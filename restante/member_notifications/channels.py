@@ -14,7 +14,7 @@ from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.crypto import Encryptor
 from restante.egress.errors import BlockReason, EgressRefused
-from restante.egress.policy import Policy, check_url
+from restante.egress.policy import Policy, Purpose, check_url
 from restante.egress.url import parse_url
 from restante.errors import ValidationFailed
 from restante.members.accounts import lock_member
@@ -105,7 +105,7 @@ def _check_url(url: str, policy: Policy) -> None:
     except EgressRefused:
         raise ValidationFailed.at("/url", detail) from None
     try:
-        check_url(url, policy)
+        check_url(url, policy, purpose=Purpose.MEMBER_NOTIFICATION)
     except EgressRefused as error:
         if error.reason is not BlockReason.SCHEME:
             detail = "must be a URL that the server may call"

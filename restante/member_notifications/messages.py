@@ -13,6 +13,7 @@ import orjson
 from restante.crypto import DecryptionFailed
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
+from restante.egress.policy import Purpose
 from restante.ids import Prefix, encode_id
 from restante.member_notifications.channels import ALLOW_HINT, decrypt_destination
 from restante.member_notifications.items import EXPIRING, MAX_QUESTIONS, OPEN, Item
@@ -88,7 +89,12 @@ def post_message(
         if token:
             headers["Authorization"] = f"Bearer {token}"
         response = egress.send(
-            "POST", url, headers=headers, body=body, tenant_id=member.tenant_id or member.id
+            "POST",
+            url,
+            headers=headers,
+            body=body,
+            purpose=Purpose.MEMBER_NOTIFICATION,
+            tenant_id=member.tenant_id or member.id,
         )
     except DecryptionFailed:
         cause, error = "decryption", "The server's secret key has changed. Save the URL again."

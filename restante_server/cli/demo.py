@@ -7,27 +7,38 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.grants import add_grants, get_grants
+from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, create_project, load_projects
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, get_tenant
+from restante.audit.chain import record
+from restante.audit.entries import IN_PROCESS, Action
 from restante.errors import NotFound
+from restante.ids import Prefix, encode_id
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.members.accounts import create_member, get_member_by_email
 from restante.members.links import create_link
 from restante.models.accounts import PrincipalKind
+from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Role
 from restante.operations.instance_dir import write_private
 from restante.operations.sample_data import PROJECT, TENANT
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import TenantScope
+from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope, parse_scopes
 from restante.storage.transaction import Database
+from restante.tokens import new_secret
 
 AGENT = "demo-agent"
+GRANTS = [
+    f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory", "callback")
+]
 MEMBER = "operator@localhost"
 BACKOFF = {"base_seconds": 1.0, "max_seconds": 5.0}
 """Short retry delays, so that a failing event reaches quarantine while the user watches."""
@@ -61,7 +72,12 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
         return None
     for file in files:
         _update_url(file, url)
-    return Demo(*files)
+    demo = Demo(*files)
+    variables = _read_env_file(demo.agent_file)
+    if "RESTANTE_CALLBACK_SECRET" not in variables:
+        database.run(_grant_callback_scope)
+        _write_env_file(demo.agent_file, variables | {"RESTANTE_CALLBACK_SECRET": new_secret()})
+    return demo
 
 
 def create_demo_link(database: Database, url: str) -> str:
@@ -90,8 +106,7 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
         keep_payload_seconds=SUGGESTED_KEEP_PAYLOAD_SECONDS,
         backoff=BACKOFF,
     )
-    grants = [f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory")]
-    agent = create_agent(session, tenant.id, name=AGENT, grants=grants)
+    agent = create_agent(session, tenant.id, name=AGENT, grants=GRANTS)
     scopes = [TenantScope.EVENTS_PUBLISH.value]
     producer = create_service(session, tenant.id, name="demo-producer", scopes=scopes)
     author = Principal(
@@ -111,6 +126,25 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
     )
     publish(session, author, [first])
     return agent, producer
+
+
+def _grant_callback_scope(session: Session) -> None:
+    """Add the scope that an older demo's agent lacks, unless an admin has changed its grants."""
+    tenant_id = get_tenant(session, TENANT).id
+    agent_id = find_agent_id_by_name(session, tenant_id, AGENT)
+    scope = ProjectScope(PROJECT, ScopeAction.CALLBACK)
+    if agent_id is None or get_grants(session, agent_id) != parse_scopes(GRANTS) - {scope}:
+        return
+    target = encode_id(Prefix.AGENT, agent_id)
+    changes = select(AuditEntry.number).filter_by(
+        chain_id=tenant_id, target=target, action=Action.GRANT_ASSIGN.value
+    )
+    revocations = changes.where(AuditEntry.reason.startswith("removed: "))
+    if session.scalar(revocations.limit(1)) is None:
+        add_grants(session, agent_id, [scope])
+        record(
+            session, tenant_id, IN_PROCESS, Action.GRANT_ASSIGN, target, reason=f"added: {scope}"
+        )
 
 
 def _write_env_file(file: Path, variables: dict[str, str]) -> None:

@@ -11,7 +11,9 @@ from restante.egress import explain
 from restante.egress.policy import Purpose
 from restante_server.cli.base import Group
 from restante_server.cli.output import print_result
+from restante_server.cli.public_url import load_public_url
 from restante_server.config import load_settings
+from restante_server.demo.ports import load_running_policy
 
 DNS_TIMEOUT_SECONDS = 5.0
 MAX_LISTED_ADDRESSES = 10
@@ -40,10 +42,12 @@ def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     """
     from restante_server.extensions import make_egress, system_resolver  # noqa: PLC0415 - It loads Flask and the metrics.
 
-    settings, purpose = load_settings(), Purpose.OIDC if oidc else Purpose.CALLBACK
+    settings = load_settings(public_url=load_public_url())
+    policy = load_running_policy(settings)
+    purpose = Purpose.OIDC if oidc else Purpose.CALLBACK
     explanation = explain.explain_url(
         url,
-        settings.egress_policy,
+        policy,
         resolver=system_resolver(),
         purpose=purpose,
         seconds=DNS_TIMEOUT_SECONDS,
@@ -51,7 +55,7 @@ def egress_check(url: str, *, oidc: bool, connect: bool) -> None:
     result, text = dataclasses.asdict(explanation), _format_explanation(explanation)
     succeeded = explanation.allowed
     if connect and explanation.allowed:
-        finding = explain.explain_connection(url, make_egress(settings), purpose=purpose)
+        finding = explain.explain_connection(url, make_egress(settings, policy), purpose=purpose)
         result["connection"] = dataclasses.asdict(finding)
         text += f"\n{_format_connection(finding)}"
         succeeded = finding.failure is None

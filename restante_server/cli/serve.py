@@ -13,6 +13,7 @@ import re
 import socket
 import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -36,6 +37,7 @@ from restante_server.cli.output import format_result
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
+from restante_server.demo.ports import is_local_only, open_demo_ports
 from restante_server.logs import configure_logging
 from restante_server.run_dir import metrics_folder, run_folder
 from restante_server.startup import check_environment
@@ -198,14 +200,16 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     gc.disable()  # Imported objects live until exit, so scanning them would only delay the start.
     from restante_server.serving import application  # noqa: PLC0415 - It needs that environment.
 
-    application.run(
-        settings,
-        host=host,
-        port=port,
-        workers=workers,
-        banner=format_result(banner_data, text),
-        local_demo=demo and settings.embedded and is_loopback(host),
-    )
+    is_local_demo = demo and settings.embedded and is_local_only(settings, host)
+    with open_demo_ports(settings, port) if is_local_demo else nullcontext() as demo_ports:
+        application.run(
+            settings,
+            host=host,
+            port=port,
+            workers=workers,
+            banner=format_result(banner_data, text),
+            local_demo=demo_ports,
+        )
 
 
 def _check_database_server(engine: Engine, url: str) -> dict[str, str]:

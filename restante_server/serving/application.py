@@ -19,6 +19,7 @@ from restante.storage.mysql.lost_commits import SharedMark
 from restante_server import metrics
 from restante_server.app_loader import import_app
 from restante_server.config import Settings
+from restante_server.demo.ports import DemoPorts
 from restante_server.extensions import AppState
 from restante_server.jobs.runtime import Runtime
 from restante_server.run_dir import metrics_folder, run_folder
@@ -50,7 +51,9 @@ class GunicornLogger(Logger):
 class GunicornApplication(BaseApplication):
     """The gunicorn application. Each worker uses it to create its Flask application and jobs."""
 
-    def __init__(self, settings: Settings, options: dict[str, Any], *, local_demo: bool) -> None:
+    def __init__(
+        self, settings: Settings, options: dict[str, Any], *, local_demo: DemoPorts | None
+    ) -> None:
         # All workers share the application's modules. Each creates its own objects after the fork.
         self._create_app = partial(import_app().create_app, settings, local_demo=local_demo)
         self._options = options
@@ -164,7 +167,13 @@ def raise_file_limit() -> None:
 
 
 def run(
-    settings: Settings, *, host: str, port: int, workers: int, banner: str, local_demo: bool
+    settings: Settings,
+    *,
+    host: str,
+    port: int,
+    workers: int,
+    banner: str,
+    local_demo: DemoPorts | None,
 ) -> NoReturn:
     """Run gunicorn until a signal stops it, and exit.
 

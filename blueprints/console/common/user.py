@@ -18,7 +18,7 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.members.sessions import SignedIn, resume_session
 from restante.permissions.roles import Permission, role_allows
-from restante_server.config import is_loopback
+from restante_server.demo.ports import is_local_only
 from restante_server.extensions import app_state, db, login_manager
 
 PLATFORM_ID = b"\0" * 16
@@ -71,12 +71,9 @@ def is_local_demo() -> bool:
 
     A reverse proxy also connects from loopback, so any sign of one rules this out.
     """
-    settings = app_state().settings
     return (
         current_app.config["LOCAL_DEMO"]
-        and settings.localhost_url is not None
-        and not settings.trusted_proxies
-        and is_loopback(request.remote_addr or "")
+        and is_local_only(app_state().settings, request.remote_addr or "")
         and not any(name.lower().startswith(_PROXY_HEADERS) for name, _ in request.headers)
     )
 

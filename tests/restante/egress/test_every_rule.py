@@ -40,6 +40,8 @@ ISSUER = Policy(
 PLAIN_ISSUER = Policy(issuer=parse_url("http://localhost:9000/"))
 SECURE_ISSUER = Policy(issuer=parse_url("https://localhost:9000/"))
 FAR_ISSUER = Policy(issuer=parse_url("http://idp.example.com/"))
+DEMO = Policy(own=OwnHosts(loopback_port=8000), demo_port=8001, sample_port=40000)
+DEMO_ON_OWN_PORT = Policy(own=OwnHosts(loopback_port=8001), demo_port=8001)
 
 # URL, resolved addresses, and the reason with the start of the audit detail ("" if allowed)
 CALLBACKS: list[tuple[Policy, str, str, str]] = [
@@ -109,6 +111,19 @@ CALLBACKS: list[tuple[Policy, str, str, str]] = [
     (HERE, "https://localhost:9001", "127.0.0.1", ""),
     (ISSUER, "https://idp.example.com", "10.0.0.1", "not_public: 10.0.0.1"),
     (PLAIN_ISSUER, "http://localhost:9000", "127.0.0.1", "scheme: the URL must use https"),
+    (DEMO, "http://127.0.0.1:8001", "", ""),
+    (DEMO, "https://127.0.0.1:8001", "", ""),
+    (DEMO, "http://localhost:8001", "::1 127.0.0.1", ""),
+    (DEMO, "http://127.0.0.1:40000", "", ""),
+    (DEMO, "http://localhost:40000", "::1", "scheme: the URL must use https"),
+    (DEMO, "http://localhost:8001", "127.0.0.1 10.0.0.1", "private_name: localhost resolves to"),
+    (DEMO, "http://localhost:8001", PUBLIC, "private_name: localhost resolves to"),
+    (DEMO, "http://127.0.0.1:8002", "", "scheme: the URL must use https"),
+    (DEMO, "http://0.0.0.0:8001", "", "scheme: the URL must use https"),
+    (DEMO, "http://hooks.example.com:8001", "127.0.0.1", "scheme: the URL must use https"),
+    (DEMO, "https://127.0.0.1:8000", "", "own: 127.0.0.1 belongs to this"),
+    (DEMO_ON_OWN_PORT, "http://127.0.0.1:8001", "", "own: 127.0.0.1 belongs to this"),
+    (PLAIN, "http://127.0.0.1:8001", "", "scheme: the URL must use https"),
 ]
 OIDC: list[tuple[Policy, str, str, str]] = [
     (PLAIN, "https://idp.example.com", PUBLIC, ""),
@@ -123,6 +138,12 @@ OIDC: list[tuple[Policy, str, str, str]] = [
     (FAR_ISSUER, "http://idp.example.com", PUBLIC, "scheme: the URL must use https"),
 ]
 ROWS = [(Purpose.CALLBACK, *row) for row in CALLBACKS] + [(Purpose.OIDC, *row) for row in OIDC]
+ROWS += [
+    (purpose, DEMO, f"{scheme}://127.0.0.1:8001", "", reason)
+    for purpose in Purpose
+    if purpose is not Purpose.CALLBACK
+    for scheme, reason in (("http", "scheme:"), ("https", "not_public:"))
+]
 # for each range, an address that no other row classifies the same way
 IN_RANGES = """
 0.0.0.0/8 0.1.2.3

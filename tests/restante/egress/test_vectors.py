@@ -35,14 +35,20 @@ def answer_of(case: dict[str, Any]) -> bytes:
     return OK.replace(b"200 OK\r\n", f"{response.get('status', 200)} X\r\n{lines}".encode())
 
 
-def run_case(case: dict[str, Any], *, call: bool) -> tuple[str, list[str]]:
+def run_case(
+    case: dict[str, Any], *, call: bool, demo_port: int | None = None
+) -> tuple[str, list[str]]:
     """The verdict on a case, and the addresses that were dialled."""
     op = case.get("op", "register")
     answers = case.get("resolves_to", [[]])
     names = FakeResolver(answers, error=case.get("dns_error"))
     dial = FakeDialer(answer_of(case), refusing=int(op == "fetch-once-first-address-refuses"))
     own = OwnHosts(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
-    egress = canned(Policy(own=own), names=names, dial=dial)
+    egress = canned(
+        Policy(own=own, demo_port=demo_port, sample_port=demo_port and 40000),
+        names=names,
+        dial=dial,
+    )
     rounds = len(answers) if op.endswith("deliver") else 1
     verdict = "allow"
     try:
@@ -65,6 +71,11 @@ def test_ssrf_vector_gets_expected_verdict(case: dict[str, Any], *, call: bool) 
     assert set(dialled) <= set(case.get("may_connect", ()))
     if call and verdict == "allow":
         assert dialled
+
+
+def test_demo_exception_changes_no_verdict() -> None:
+    for case in CASES:
+        assert run_case(case, call=True, demo_port=8001) == run_case(case, call=True), case["id"]
 
 
 @pytest.mark.parametrize("case", LITERALS, ids=lambda case: case["id"])
