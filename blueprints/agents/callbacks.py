@@ -29,6 +29,7 @@ from restante.auth.denials import DeniedRequest
 from restante.callbacks import callbacks, registration
 from restante.callbacks.attempts import list_own_attempts
 from restante.callbacks.challenger import RegistrationKey
+from restante.callbacks.headers import MAX_HEADERS
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.ids import Prefix, parse_id
@@ -42,6 +43,7 @@ router = Router(agents, tag="Callbacks", access=ACCESS)
 MAX_PROJECTS = 50
 Projects = Annotated[list[Slug], Field(min_length=1, max_length=MAX_PROJECTS)]
 MaxInFlight = Annotated[int, Field(ge=1, le=registration.MAX_IN_FLIGHT), JSON_INT]
+TimeoutSeconds = Annotated[int, Field(ge=1, le=registration.MAX_TIMEOUT_SECONDS), JSON_INT]
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
@@ -79,6 +81,17 @@ class CreateCallbackRequest(RequestModel):
         default=None,
         description="The maximum number of deliveries in progress at once. Defaults to "
         f"{registration.DEFAULT_IN_FLIGHT}.",
+    )
+    timeout_seconds: TimeoutSeconds | None = Field(
+        default=None,
+        description="How long the endpoint may work on one delivery. Defaults to "
+        f"{registration.DEFAULT_TIMEOUT_SECONDS}.",
+    )
+    headers: dict[str, str] | None = Field(
+        default=None,
+        description=f"Up to {MAX_HEADERS} headers for the endpoint's gateway, such as "
+        "`Authorization`. The server encrypts the values and never returns them. Headers that "
+        "frame, route or sign the request are not allowed.",
     )
 
 
@@ -121,8 +134,9 @@ def check_callback_url(
     "within 5 seconds with status 200 and `{challenge_response}`. That value is "
     "HMAC-SHA256(secret, challenge) in lowercase hex.\n\n"
     "If the challenge passes, the callback waits for an administrator's approval. If it fails, "
-    "the server saves the callback and returns 422 `challenge-failed`, and you can retry the "
-    "challenge. The server sends at most 10 challenges per hour to one host.",
+    "the server saves the callback and returns 422 `challenge-failed`. Retry the challenge, or "
+    "register again, which replaces a callback that never passed. "
+    "The server sends at most 10 challenges per hour to one host.",
     examples={
         "basic": _CREATE_EXAMPLE,
         "all fields": {
@@ -130,6 +144,8 @@ def check_callback_url(
             "mode": "deliver",
             "projects": ["main"],
             "max_in_flight": 5,
+            "timeout_seconds": 300,
+            "headers": {"Authorization": "Bearer gateway-token"},
         },
     },
     response_examples={"registered": CALLBACK_EXAMPLE},
@@ -146,6 +162,8 @@ def create_callback(call: ApiRequest, body: CreateCallbackRequest) -> Callback:
         CallbackMode(body.mode),
         projects,
         body.max_in_flight or registration.DEFAULT_IN_FLIGHT,
+        body.timeout_seconds or registration.DEFAULT_TIMEOUT_SECONDS,
+        body.headers,
     )
     header_value = idempotency_key(call.http_request)
     key = None if header_value is None else RegistrationKey(header_value, hash_request(call))
@@ -231,6 +249,14 @@ class UpdateCallbackRequest(RequestModel):
     max_in_flight: MaxInFlight | None = Field(
         default=None, description="The maximum number of deliveries in progress at once."
     )
+    timeout_seconds: TimeoutSeconds | None = Field(
+        default=None, description="How long the endpoint may work on one delivery."
+    )
+    headers: dict[str, str] | None = Field(
+        default=None,
+        description="Replaces all gateway headers, so `{}` removes them. A new `url` without this "
+        "field also removes them.",
+    )
 
 
 class RotateCallbackSecretRequest(RequestModel):
@@ -277,7 +303,7 @@ def challenge_callback(call: ApiRequest, callback_id: str) -> Callback:
     description="Updates a callback. Changing `url`, `mode` or `projects` sends a new challenge "
     "and stops deliveries until an administrator approves the callback again. If the challenge "
     "fails, the changes are saved and the status becomes `challenge_failed`. Changing only "
-    "`max_in_flight` needs no approval.",
+    "`max_in_flight`, `timeout_seconds` or `headers` needs no approval.",
     examples={
         "new URL": {"url": "https://hooks.example.com/v2"},
         "lower concurrency": {"max_in_flight": 2},
@@ -289,7 +315,9 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
     """Update a callback. A new URL, mode or project list needs a new challenge and approval."""
     if not body.model_fields_set:
         raise ValidationFailed.at(
-            "", "The request has no fields to update. Provide url, mode, projects or max_in_flight."
+            "",
+            "The request has no fields to update. Provide url, mode, projects, max_in_flight, "
+            "timeout_seconds or headers.",
         )
     for name in body.model_fields_set - {"projects"}:
         if getattr(body, name) is None:
@@ -306,6 +334,8 @@ def update_callback(call: ApiRequest, callback_id: str, body: UpdateCallbackRequ
             current.mode if body.mode is None else CallbackMode(body.mode),
             projects if "projects" in body.model_fields_set else current.projects,
             current.max_in_flight if body.max_in_flight is None else body.max_in_flight,
+            body.timeout_seconds or current.timeout_seconds,
+            body.headers,
         )
 
     callback = app_state().challenger.change(

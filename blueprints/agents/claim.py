@@ -18,7 +18,7 @@ from pydantic import Field
 from sqlalchemy.orm import Session
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.agents.settle import AttemptError, SettleRequest, SettleResult, settle_then_claim
+from blueprints.agents.settle import SettleRequest, SettleResult, parse_failure, settle_then_claim
 from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, fields, schemas
 from blueprints.api_common.auth import own_agent
 from blueprints.api_common.parsing import traceparent
@@ -28,6 +28,7 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
+from restante.inbox.leasing.schemas import AttemptError
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
@@ -305,7 +306,7 @@ def _resume(call: ApiRequest, resumption: Resumption, options: ClaimOptions) -> 
     runs = ClaimRuns(
         {decode(item.event_id): item.claim_generation for item in resumption.events},
         set(map(decode, resumption.running)),
-        {decode(item.event_id): item.error.to_failure() for item in resumption.failed},
+        {decode(item.event_id): parse_failure(item.error) for item in resumption.failed},
     )
     call_resume = partial(resume_claim, agent=call.principal, request=options, runs=runs)
     return app_state().database.run(call_resume, delivery=True)

@@ -14,7 +14,7 @@ ListedStatus = Literal["challenge_failed", "pending_approval", "active", "suspen
 
 
 class Callback(responses.ResponseModel):
-    """A callback. Its secret is never returned."""
+    """A callback. Its secret and the values of its headers are never returned."""
 
     callback_id: responses.PublicId
     agent_id: responses.AgentId
@@ -27,6 +27,8 @@ class Callback(responses.ResponseModel):
         "agent has the `callback` grant."
     )
     max_in_flight: int = Field(description="The maximum number of deliveries in progress at once.")
+    timeout_seconds: int = Field(description="How long the endpoint may work on one delivery.")
+    header_names: list[str] = Field(description="The names of the headers for the gateway.")
     status: ListedStatus = Field(description="Only an `active` callback receives deliveries.")
     status_reason: str | None = Field(
         description="The reason that an administrator or the server gave for the status."
@@ -87,6 +89,8 @@ CALLBACK_EXAMPLE: dict[str, Any] = {
     "mode": "deliver",
     "projects": ["main"],
     "max_in_flight": 10,
+    "timeout_seconds": 60,
+    "header_names": [],
     "status": "pending_approval",
     "status_reason": None,
     "challenge_reason": None,
@@ -119,9 +123,10 @@ class CallbackAttempt(responses.ResponseModel):
     event_id: str | None = Field(
         description="The ID of the delivered event. Null for a notification."
     )
-    outcome: Literal["delivered", "accepted", "gone", "refused", "failed"] = Field(
+    outcome: Literal["delivered", "accepted", "released", "gone", "refused", "failed"] = Field(
         description="`delivered`: the delivery succeeded. `accepted`: the receiver returned 202 "
-        "and will settle the event itself. `gone`: it returned 410. `refused`: it returned 400, "
+        "and will settle the event itself. `released`: it returned the event without an error. "
+        "`gone`: it returned 410. `refused`: it returned 400, "
         "409, 413 or 422, or it is up and fails for this event. That uses one of the event's attempts. "
         "`failed`: it returned another status or did not respond, which counts only against the callback."
     )

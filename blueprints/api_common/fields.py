@@ -24,6 +24,7 @@ from pydantic import (
 from pydantic_core import PydanticCustomError, core_schema
 
 from blueprints.api_common.raw_json import RawJson
+from restante import validation
 from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_PATTERN, REASON_PATTERN
 
 MAX_INT64 = 2**63 - 1
@@ -31,12 +32,8 @@ MAX_DURATION_SECONDS = 100 * 366 * 86_400
 """About 100 years. A longer duration is assumed to be a mistake."""
 
 
-class RequestModel(BaseModel):
-    """The base of request bodies. Unknown fields are rejected, and types are not coerced."""
-
-    model_config = ConfigDict(
-        extra="forbid", strict=True, frozen=True, hide_input_in_errors=True, defer_build=True
-    )
+class RequestModel(validation.StrictModel):
+    """The base of request bodies."""
 
     def dump_changes(self, *, ignore_null: Container[str]) -> dict[str, Any]:
         """Return the fields that were sent. A null in one of `ignore_null` counts as omitted."""
@@ -54,11 +51,6 @@ class QueryModel(BaseModel):
 
 class EmptyRequest(RequestModel):
     """An empty JSON object."""
-
-
-def coerce_whole_float(value: Any) -> Any:
-    """Convert a whole float such as 7.0 to an int, because JSON has only one number type."""
-    return int(value) if type(value) is float and value.is_integer() else value
 
 
 def coerce_to_float(value: Any) -> Any:
@@ -131,7 +123,7 @@ class RawObject(RawValue):
         raise PydanticCustomError("dict_type", "Input should be a JSON object")
 
 
-JSON_INT = BeforeValidator(coerce_whole_float)
+JSON_INT = validation.JSON_INT
 JSON_FLOAT = BeforeValidator(coerce_to_float)
 QUERY_INT = BeforeValidator(parse_query_int)
 

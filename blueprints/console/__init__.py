@@ -43,6 +43,7 @@ def install(app: Flask) -> None:
         shell_quote=filters.shell_quote,
         callback_status_label=callback_status_label,
         callback_host=callback_health.callback_host,
+        callback_origin=callback_health.callback_origin,
         callback_path=callback_health.masked_path,
         callback_health=callback_health.describe_health,
         success_rate=callback_health.describe_success_rate,

@@ -59,6 +59,7 @@ class ChallengeResult:
         note: Details of a network failure, for platform admins only.
         cause: The kind of network failure. It is discarded unless the callback is approved.
         is_down: Whether the status is one that a proxy returns for an endpoint that is down.
+        detail: The exact failure as a message, if the agent may know it.
     """
 
     reason: ChallengeFailure | None
@@ -66,6 +67,7 @@ class ChallengeResult:
     note: str | None = None
     cause: NetworkCause | None = None
     is_down: bool = False
+    detail: str | None = None
 
 
 def record_challenge(
@@ -96,6 +98,7 @@ def record_challenge(
     else:
         suspension = _apply_failure(hook, reason, now, is_down=result.is_down)
     hook.challenge_reason, hook.challenge_ends_at = reason and reason.value, None
+    hook.challenge_detail = result.detail
     hook.challenge_cause = result.cause if hook.is_approved else None
     session.flush()
     outcome = AuditOutcome.DONE if reason is None else AuditOutcome.FAILED

@@ -10,7 +10,7 @@ network. `restante.callbacks.diagnostics` has the details that a tenant admin ma
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
@@ -32,13 +32,15 @@ from restante.callbacks.delivery import (
     compute_pause,
 )
 from restante.callbacks.excerpts import store_excerpt
+from restante.callbacks.open_requests import renew_events
+from restante.callbacks.outcomes import describe_invalid_outcome
 from restante.callbacks.registration import suspend
 from restante.callbacks.scheduler import IDLE_DELAY, CallbackLease
-from restante.errors import NotFound, StaleClaim
+from restante.errors import NotFound, StaleClaim, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.inbox.failures import Failure
 from restante.inbox.failures import FailureOutcome as EventOutcome
-from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_one
+from restante.inbox.leasing.settle import Ack, Release, Renew, Settlement, settle_one
 from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.models.callbacks import (
@@ -60,8 +62,10 @@ RELEASE_DELAY = timedelta(seconds=1)
 RECHECK_INTERVAL = timedelta(seconds=30)
 """How often a failing callback looks for a new event while all others are in their backoff."""
 
-_STORED_HEADERS = frozenset({"Content-Type", "Signature-Input", "webhook-id", "webhook-timestamp"})
-"""The other headers are signatures, or derive from content that can be redacted or erased."""
+_STORED_HEADERS = frozenset(
+    {"Content-Type", "Restante-Timeout", "Signature-Input", "webhook-id", "webhook-timestamp"}
+)
+"""The other headers are signatures or credentials, or derive from content that can be erased."""
 
 
 def record_attempt(
@@ -69,18 +73,13 @@ def record_attempt(
     lease: CallbackLease,
     delivery: Delivery,
     result: DeliveryResult,
-    *,
-    final_concurrency: int | None = None,
 ) -> bool:
     """Record a delivery's result, settle its event, and return whether the lease continues.
 
     The first failure ends the lease. Other deliveries in flight are still settled, but no longer
     count against the callback. So an outage during eight parallel deliveries is one failure.
-
-    Args:
-        final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
-    is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
+    is_settled = _settle(session, delivery, result)
     query = select(Callback).where(Callback.callback_id == lease.callback.id)
     hook = session.scalars(query.with_for_update()).one()
     now, continues, next_at = database_now(session), False, None
@@ -91,9 +90,6 @@ def record_attempt(
         hook.notified_cursor = delivery.cursor
     if result.outcome.is_success:
         hook.accepted_position = max(hook.accepted_position, delivery.position)
-    if continues and final_concurrency is not None:
-        continues = False
-        hook.due_at, hook.concurrency = now + IDLE_DELAY, final_concurrency
     session.flush()
     _record_evidence(session, hook, delivery, result, now)
     attempt_id, event_id = new_id(), delivery.event_id
@@ -133,9 +129,11 @@ def insert_attempt(
     )
 
 
-def release_unsent(session: Session, delivery: Delivery) -> None:
-    """Release the event of a delivery that was not sent."""
-    _try_settle(session, delivery, _build_release(delivery, RELEASE_DELAY))
+def release_event(session: Session, delivery: Delivery) -> None:
+    """Release the event of a delivery that was not sent or was abandoned. It uses no attempt."""
+    if delivery.event_id is not None:
+        release = Release(delivery.event_id, delivery.generation, RELEASE_DELAY.total_seconds())
+        _try_settle(session, delivery, release)
 
 
 def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle: bool) -> None:
@@ -147,6 +145,7 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     now = database_now(session)
     hook.due_at = now + IDLE_DELAY if idle else now
     hook.concurrency = concurrency
+    hook.lease_generation += 1  # An abandoned request no longer counts.
     hook.circuit = CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.IDLE]
     if hook.circuit is Circuit.OPEN and hook.retry_at is not None and hook.retry_at > now:
         # Every event is in its backoff, but a new one must not wait for that.
@@ -154,10 +153,27 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     session.flush()
 
 
-def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | None) -> bool:
-    """Apply a settlement, and return whether it took effect. The event is then locked."""
-    if settlement is None:
+def _settle(session: Session, delivery: Delivery, result: DeliveryResult) -> bool:
+    """Settle a delivery's event as its result demands, and return whether that took effect."""
+    if delivery.event_id is None:
         return False
+    if result.outcome is DeliveryOutcome.ACCEPTED:
+        renew_events(session, [delivery])  # The receiver gets a whole lease to settle it.
+        return False
+    claim = delivery.event_id, delivery.generation
+    if result.reported is not None and result.reported.progress is not None:
+        _try_settle(session, delivery, Renew(*claim, progress=result.reported.progress))
+    try:
+        return _try_settle(
+            session, delivery, _build_settlement(delivery.event_id, delivery, result)
+        )
+    except ValidationFailed as error:  # The requested delay is too long.
+        failure = describe_invalid_outcome(error.detail)
+        return _try_settle(session, delivery, Release(*claim, error=failure))
+
+
+def _try_settle(session: Session, delivery: Delivery, settlement: Settlement) -> bool:
+    """Apply a settlement, and return whether it took effect. The event is then locked."""
     try:
         settle_one(session, delivery.agent, settlement)
     except (StaleClaim, NotFound):
@@ -165,40 +181,48 @@ def _try_settle(session: Session, delivery: Delivery, settlement: Settlement | N
     return True
 
 
-def _build_settlement(delivery: Delivery, result: DeliveryResult) -> Settlement | None:
-    """Return the event's settlement, or None if there is no event or the receiver settles it."""
-    if delivery.event_id is None:
-        return None
+def _build_settlement(event_id: bytes, delivery: Delivery, result: DeliveryResult) -> Settlement:
+    if result.reported is not None:
+        settlement = result.reported.settlement
+        if isinstance(settlement, Release) and settlement.outage:
+            return replace(settlement, delay_seconds=_compute_delay(delivery, result))
+        return settlement
     match result.outcome:
         case DeliveryOutcome.DELIVERED:
-            return Ack(delivery.event_id, delivery.generation)
-        case DeliveryOutcome.ACCEPTED:
-            return None
+            return Ack(event_id, delivery.generation)
         case DeliveryOutcome.REFUSED:
-            return Release(delivery.event_id, delivery.generation, error=_describe_failure(result))
-        case DeliveryOutcome.FAILED if delivery.evidence.is_overtaken:
-            # The event is first in the queue, so it would fail again after each success.
-            pause = max(result.retry_after or timedelta(0), compute_pause(1))
-            delay = pause + compute_backoff(delivery.evidence.failures, pause)
-            return _build_release(delivery, min(delay, MAX_BACKOFF))
+            return Release(event_id, delivery.generation, error=_describe_failure(delivery, result))
         case _:
-            return _build_release(delivery, RELEASE_DELAY)
+            return Release(event_id, delivery.generation, _compute_delay(delivery, result))
 
 
-def _describe_failure(result: DeliveryResult) -> Failure:
+def _compute_delay(delivery: Delivery, result: DeliveryResult) -> float:
+    """Return the seconds that an event waits after a failure that uses no attempt."""
+    if result.outcome is not DeliveryOutcome.FAILED or not delivery.evidence.is_overtaken:
+        return RELEASE_DELAY.total_seconds()
+    # The event is first in the queue, so it would fail again after each success.
+    pause = max(result.retry_after or timedelta(0), compute_pause(1))
+    delay = pause + compute_backoff(delivery.evidence.failures, pause)
+    return min(delay, _compute_max_backoff(result)).total_seconds()
+
+
+def _compute_max_backoff(result: DeliveryResult) -> timedelta:
+    """Return the longest backoff. The endpoint may have returned while the request hung."""
+    return max(MAX_BACKOFF - timedelta(seconds=int(result.seconds)), RELEASE_DELAY)
+
+
+def _describe_failure(delivery: Delivery, result: DeliveryResult) -> Failure:
     if result.status is not None:
         message = f"The callback endpoint returned HTTP {result.status}."
         outcome = EventOutcome.FAILED if result.is_rejection else EventOutcome.UNKNOWN
         return Failure(f"callback_{result.status}", message, outcome)
     if result.is_timeout:
-        return Failure("callback_timeout", "The callback endpoint did not respond in time.")
+        return Failure(
+            "callback_timeout",
+            f"The callback endpoint did not respond within {delivery.timeout_seconds} seconds. If "
+            "the work takes longer, raise the callback's timeout_seconds.",
+        )
     return Failure("callback_no_response", "The callback endpoint sent no valid response.")
-
-
-def _build_release(delivery: Delivery, delay: timedelta) -> Settlement | None:
-    if delivery.event_id is None:
-        return None
-    return Release(delivery.event_id, delivery.generation, delay_seconds=delay.total_seconds())
 
 
 def _record_evidence(
@@ -213,6 +237,7 @@ def _record_evidence(
             delivery.event_id,
             position=delivery.position,
             retry_at=hook.next_try_at or now,
+            is_unanswered=result.is_unanswered,
             stops_endpoint=result.stopped_endpoint,
         )
     elif delivery.evidence.failures:
@@ -252,7 +277,8 @@ def _schedule_retry(hook: Callback, result: DeliveryResult, now: datetime) -> No
     pause = compute_pause(hook.failures)
     if result.is_rate_limited:
         pause = max(pause, result.retry_after or pause)
-    hook.retry_at = now + max(pause, compute_backoff(hook.failures, result.retry_after))
+    backoff = min(compute_backoff(hook.failures, result.retry_after), _compute_max_backoff(result))
+    hook.retry_at = now + max(pause, backoff)
     hook.due_at = now + pause if hook.mode is CallbackMode.DELIVER else hook.retry_at
     if result.is_rate_limited and hook.failures == 1:
         hook.retry_at = None  # The event keeps its turn, or later ones would use up the rate.
@@ -283,7 +309,7 @@ class DeliveryAttempt:
 
     @property
     def succeeded(self) -> bool:
-        """Return whether the receiver responded with 2xx."""
+        """Return whether the receiver handled the request without an error."""
         return self.outcome.is_success
 
 

@@ -35,6 +35,7 @@ class Evidence:
     Attributes:
         failures: How often the callback has failed to deliver the event.
         is_only_event: Whether no other event is claimable or in flight.
+        was_unanswered: Whether one of these requests timed out or lost its connection.
         stops_endpoint: Whether the endpoint was unresponsive right after one of these failures.
     """
 
@@ -42,14 +43,16 @@ class Evidence:
     is_overtaken: bool = False
     is_suspect: bool = False
     is_only_event: bool = False
+    was_unanswered: bool = False
     stops_endpoint: bool = False
 
 
 class EventChooser:
     """Chooses the events of a callback's next batch. Use one for a single claim."""
 
-    def __init__(self, session: Session, hook: Callback) -> None:
+    def __init__(self, session: Session, hook: Callback, *, running: Sequence[Evidence]) -> None:
         self._session, self._hook = session, hook
+        self.skips_unanswered = any(evidence.was_unanswered for evidence in running)
         self._failures: dict[bytes, CallbackFailure] = {}
 
     @property
@@ -60,10 +63,13 @@ class EventChooser:
     def choose(self, candidates: Sequence[LockedEvent]) -> Sequence[LockedEvent]:
         """Return those of the claimable events to send now.
 
-        An event that has failed before is sent alone. If it crashes or blocks the endpoint, no
-        healthy event fails with it a second time.
+        An event that has failed before starts alone, and two that got no answer never overlap. If
+        one of them crashes or blocks the endpoint, no healthy event fails with it a second time.
         """
         self._load_failures([event.event_id for event in candidates if event.first_claimed_at])
+        if self.skips_unanswered:
+            unanswered = {row.event_id for row in self._failures.values() if row.was_unanswered}
+            candidates = [event for event in candidates if event.event_id not in unanswered]
         if self.is_probing:
             return self._choose_probe(candidates)
         new = takewhile(lambda event: event.event_id not in self._failures, candidates)
@@ -80,6 +86,7 @@ class EventChooser:
             is_overtaken=is_overtaken,
             is_suspect=is_overtaken and hook.failed_position < hook.accepted_position,
             is_only_event=is_only_event,
+            was_unanswered=failure.was_unanswered,
             stops_endpoint=failure.stops_endpoint,
         )
 
@@ -128,6 +135,7 @@ def record_failure(
     *,
     position: int,
     retry_at: datetime,
+    is_unanswered: bool,
     stops_endpoint: bool,
 ) -> None:
     """Record that a locked callback has failed to deliver an event.
@@ -144,12 +152,14 @@ def record_failure(
             event_id=event_id,
             first_position=position,
             failures=0,
+            was_unanswered=False,
             stops_endpoint=False,
         )
         session.add(failure)
         hook.failed_position = max(hook.failed_position, position)
     failure.failures += 1
     failure.retry_at = retry_at
+    failure.was_unanswered |= is_unanswered
     failure.stops_endpoint |= stops_endpoint
     session.flush()
 

@@ -1,7 +1,8 @@
 """Build the challenges that verify a callback's receiver, and check the responses.
 
 One host is verified at most ten times in any hour, across all tenants and nodes. The relay also
-uses challenges to see whether an approved endpoint is up, and those do not count.
+uses challenges to see whether an approved endpoint is up or has room for another request, and
+those do not count.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -50,6 +52,7 @@ class Challenge:
     ends_at: datetime
     secret: str = field(repr=False)
     token: str = field(repr=False)
+    gateway_headers: Mapping[str, str] = field(repr=False)
 
     @property
     def body(self) -> bytes:
@@ -63,9 +66,18 @@ class Challenge:
         return json.dumps(message).encode()
 
 
-def new_challenge(callback_id: bytes, *, url: str, secret: str, now: datetime) -> Challenge:
+def new_challenge(
+    callback_id: bytes,
+    *,
+    url: str,
+    secret: str,
+    now: datetime,
+    headers: Mapping[str, str] | None = None,
+) -> Challenge:
     """Create a challenge with a new random token."""
-    return Challenge(callback_id, new_id(), url, now + CHALLENGE_LIFETIME, secret, new_secret())
+    return Challenge(
+        callback_id, new_id(), url, now + CHALLENGE_LIFETIME, secret, new_secret(), headers or {}
+    )
 
 
 def check_response(challenge: Challenge, answer: EgressResponse) -> ChallengeFailure | None:

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import AuditContext
-from restante.callbacks import approval, registration
+from restante.callbacks import approval, refusals, registration
 from restante.callbacks.callbacks import CallbackTransition, get_callback, lock_callback
 from restante.callbacks.challenge import (
     CHALLENGE_TIMEOUT_SECONDS,
@@ -29,7 +29,8 @@ from restante.callbacks.delivery import classify_status
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
-from restante.egress.policy import Policy, check_url
+from restante.egress.policy import Policy, Purpose, check_url
+from restante.egress.url import parse_url
 from restante.errors import ChallengeFailed, IdempotencyInFlight
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
 from restante.models.callbacks import (
@@ -52,17 +53,6 @@ UNREACHABLE_SECONDS = 5.5
 """Every network failure is reported after this time, so that timing does not reveal its cause."""
 MAX_CONCURRENT_CHALLENGES = 32
 """The limit per process. A running challenge occupies a request, but no database connection."""
-# All network failures share one message, so that a tenant cannot scan the network with challenges.
-_FAILURE_MESSAGES = {
-    ChallengeFailure.UNREACHABLE: "The server could not reach the callback endpoint. Check its DNS "
-    "records, TLS certificate and firewall.",
-    ChallengeFailure.STATUS: "The callback endpoint did not return HTTP 200 for the challenge. "
-    "Make sure that the endpoint handles callback_challenge requests without redirecting.",
-    ChallengeFailure.BODY: "The callback endpoint returned an invalid challenge response. Return a "
-    "JSON object of at most 4 KiB with a challenge_response string.",
-    ChallengeFailure.SIGNATURE: "The callback endpoint returned the wrong challenge_response. "
-    "Return the HMAC-SHA256 of the challenge in lowercase hex, keyed with the newest secret.",
-}
 
 Sleep = Callable[[float], None]
 
@@ -185,7 +175,7 @@ class Challenger:
         """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
         started = self.clock()
         result = self.post(tenant_id, challenge)
-        if result.reason is ChallengeFailure.UNREACHABLE:
+        if result.reason is ChallengeFailure.UNREACHABLE and result.detail is None:
             self.pad_failure_time(started)
         hook = self.database.run(
             lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
@@ -196,25 +186,30 @@ class Challenger:
 
     def post(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
         """Send a challenge and check the response."""
+        is_named = self.policy.is_explicitly_allowed(parse_url(challenge.url), Purpose.CALLBACK)
         try:
             response = self.egress.send(
                 "POST",
                 challenge.url,
-                headers={"Content-Type": "application/json"},
+                headers={**challenge.gateway_headers, "Content-Type": "application/json"},
                 body=challenge.body,
                 total_seconds=CHALLENGE_TIMEOUT_SECONDS,
                 tenant_id=tenant_id,
             )
         except (EgressRefused, CallFailed) as error:
+            cause = classify_egress_error(error)
             return approval.ChallengeResult(
                 ChallengeFailure.UNREACHABLE,
                 note=describe_egress_error(error),
-                cause=classify_egress_error(error),
+                cause=cause,
+                detail=refusals.NETWORK_MESSAGES[cause] if is_named else None,
             )
         reason = check_response(challenge, response)
         endpoint = None if reason else describe_endpoint(self.policy, challenge.url, response)
         is_down = classify_status(response.status) is DeliveryOutcome.FAILED
-        return approval.ChallengeResult(reason, endpoint, is_down=is_down)
+        shows_status = is_named and reason is ChallengeFailure.STATUS
+        detail = refusals.explain_status(response.status) if shows_status else None
+        return approval.ChallengeResult(reason, endpoint, is_down=is_down, detail=detail)
 
     def activate(
         self, admin: AdminCaller, public_id: str, transition: CallbackTransition, *, reason: str
@@ -250,7 +245,7 @@ class Challenger:
             )
             self.pad_failure_time(started)
             reason = ChallengeFailure.UNREACHABLE
-            raise ChallengeFailed(_FAILURE_MESSAGES[reason], reason=reason.value) from None
+            raise ChallengeFailed(refusals.FAILURE_MESSAGES[reason], reason=reason.value) from None
 
     def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
@@ -279,7 +274,7 @@ def describe_egress_error(error: EgressRefused | CallFailed) -> str:
 def describe_endpoint(policy: Policy, url: str, response: EgressResponse) -> VerifiedEndpoint:
     """Describe the endpoint that sent a response."""
     target, certificate = check_url(url, policy), response.certificate
-    allowed = (target.host, target.port) in policy.allowlist.hosts
+    allowed = policy.is_explicitly_allowed(target, Purpose.CALLBACK)
     if allowed or policy.allowlist.find_network(response.address) is not None:
         address = AddressClass.ALLOWED
     else:
@@ -306,8 +301,10 @@ def _replay_registration(session: Session, agent: Principal, stored_id: str) -> 
 
 def _challenge_error(hook: Callback) -> ChallengeFailed:
     reason = hook.challenge_reason or ChallengeFailure.UNREACHABLE.value
+    message = hook.challenge_detail or refusals.FAILURE_MESSAGES[ChallengeFailure(reason)]
+    next_step = "retry the challenge" if hook.has_ever_passed else "register the callback again"
     return ChallengeFailed(
-        f"{_FAILURE_MESSAGES[ChallengeFailure(reason)]} Then retry the challenge.",
+        f"{message} Then {next_step}.",
         reason=reason,
         callback_id=hook.public_id,
     )

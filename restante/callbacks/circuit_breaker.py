@@ -1,8 +1,6 @@
-"""The circuit breaker and the adaptive concurrency of a callback.
+"""The circuit breaker of a callback.
 
-A failed delivery opens the circuit. After a pause, one delivery probes the receiver. A callback
-that is approved, resumed or has recovered starts with one delivery at a time. Its concurrency
-doubles after each batch that is answered quickly.
+A failed delivery opens the circuit. After a pause, one delivery probes the receiver.
 """
 
 from __future__ import annotations
@@ -36,17 +34,8 @@ CIRCUIT_TRANSITIONS: Mapping[tuple[Circuit, CircuitEvent], Circuit] = {
 }
 """The possible transitions. A failure ends the lease, so an open circuit receives no results."""
 
-MAX_CONCURRENCY = 8
-"""The limit on parallel deliveries from one relay to one callback, whatever its `max_in_flight`."""
 SLOW_SECONDS = 2.0
-"""A receiver that takes this long counts as degraded, and its concurrency is halved."""
-
-
-def next_concurrency(concurrency: int, *, slowest_seconds: float, limit: int) -> int:
-    """Return the concurrency after a full batch was answered. `limit` is the `max_in_flight`."""
-    if slowest_seconds >= SLOW_SECONDS:
-        return max(1, concurrency // 2)
-    return max(1, min(concurrency * 2, limit, MAX_CONCURRENCY))
+"""A receiver that takes this long counts as degraded."""
 
 
 def is_degraded(circuit: Circuit, last_seconds: float | None) -> bool:

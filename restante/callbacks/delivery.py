@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
@@ -23,6 +23,7 @@ from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks.bad_events import EventChooser, Evidence
+from restante.callbacks.outcomes import HandlerOutcome
 from restante.callbacks.scheduler import (
     CallbackLease,
     find_leased_callback,
@@ -32,6 +33,7 @@ from restante.callbacks.scheduler import (
 )
 from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.signing import Message, WebhookKeys
+from restante.context import context
 from restante.egress.client import EgressResponse
 from restante.ids import Prefix, parse_id
 from restante.inbox import indexes
@@ -48,8 +50,8 @@ MAX_BACKOFF = timedelta(minutes=14)
 BASE_BACKOFF = timedelta(seconds=2)
 PAUSES_SECONDS = (2, 6, 20, 36)
 """The pause after each consecutive failure, before another event is tried. The last one repeats."""
-POSITIONS_PER_LEASE = 1000
-"""More than the deliveries of one lease, so that positions only grow."""
+POSITIONS_PER_LEASE = 1_000_000
+"""The limit on the deliveries of one lease, so that positions only grow."""
 _EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
 _UNAVAILABLE_STATUSES = frozenset({429, 502, 503})
 _SECONDS = re.compile(r"[0-9]+")
@@ -124,6 +126,7 @@ class Delivery(Message):
     traceparent: str | None = None
     project_id: bytes | None = None
     position: int = 0
+    max_result_bytes: int = 0
     evidence: Evidence = field(default_factory=Evidence)
 
 
@@ -148,6 +151,7 @@ class DeliveryResult:
         request_headers: The headers that were signed and sent, including the signatures.
         response_body: The first 4 KiB of the response.
         reports_outage: Whether the response has the header `Restante-Outcome: outage`.
+        reported: The outcome that the endpoint put in its response.
         stopped_endpoint: Whether the endpoint answered neither this request nor a challenge after it.
     """
 
@@ -159,6 +163,7 @@ class DeliveryResult:
     request_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     response_body: bytes = field(default=b"", repr=False)
     reports_outage: bool = False
+    reported: HandlerOutcome | None = field(default=None, repr=False)
     stopped_endpoint: bool = False
 
     @property
@@ -168,8 +173,9 @@ class DeliveryResult:
 
     @property
     def is_rejection(self) -> bool:
-        """Return whether the status itself says that the event is at fault."""
-        return self.outcome is DeliveryOutcome.REFUSED and self.status in _EVENT_ERROR_STATUSES
+        """Return whether the response itself says that the event is at fault."""
+        is_explicit = self.reported is not None or self.status in _EVENT_ERROR_STATUSES
+        return self.outcome is DeliveryOutcome.REFUSED and is_explicit
 
     @property
     def is_timeout(self) -> bool:
@@ -214,11 +220,13 @@ def prepare_batch(
     *,
     limit: int = 1,
     sent: int = 0,
+    running: Sequence[Delivery] = (),
 ) -> DeliveryBatch:
     """Claim up to `limit` events, or build a notification, and return the deliveries.
 
     The agent's grants and status and the callback's status are checked for every batch. The batch
-    is empty if there is nothing to send. `sent` counts the lease's earlier deliveries.
+    is empty if there is nothing to send. `sent` counts the lease's earlier deliveries, and `running`
+    has those that are still open.
 
     Raises:
         LeaseEnded: The lease is no longer current.
@@ -231,16 +239,18 @@ def prepare_batch(
         return EMPTY_BATCH
     if hook.mode is CallbackMode.NOTIFY:
         notice = {"type": "inbox_updated", "agent_id": agent.public_id, "cursor_hint": lease.head}
-        signer, now = _load_signer(session, lease, keys, secrets)
-        message_id = f"{hook.public_id}_{lease.generation}"
-        notification = Delivery(message_id, orjson.dumps(notice), signer, now, agent, lease.head)
+        notification = replace(
+            _build_template(session, lease, hook, agent, keys, secrets),
+            message_id=f"{hook.public_id}_{lease.generation}",
+            body=orjson.dumps(notice),
+        )
         return DeliveryBatch([notification], is_last=True)
-    events, remaining = _claim_events(session, lease, hook, agent, limit)
+    events, remaining = _claim_events(session, lease, hook, agent, limit, running)
     if not events:
         return EMPTY_BATCH
-    signer, now = _load_signer(session, lease, keys, secrets)
+    template = _build_template(session, lease, hook, agent, keys, secrets)
     deliveries = [
-        _build_delivery(lease, agent, event, signer, now, position)
+        _build_delivery(template, event, position)
         for position, event in enumerate(events, lease.generation * POSITIONS_PER_LEASE + sent)
     ]
     # Acking an event with an ordering key makes the key's next event claimable.
@@ -256,18 +266,23 @@ class _ClaimedEvent(NamedTuple):
 
 
 def _claim_events(
-    session: Session, lease: CallbackLease, hook: Callback, agent: Principal, limit: int
+    session: Session,
+    lease: CallbackLease,
+    hook: Callback,
+    agent: Principal,
+    limit: int,
+    running: Sequence[Delivery],
 ) -> tuple[list[_ClaimedEvent], int]:
     """Claim events within the callback's `max_in_flight`. Returns them and the number still claimable."""
-    in_flight = _count_in_flight(session, lease)
+    in_flight = count_in_flight(session, lease)
     available = min(limit, hook.max_in_flight - in_flight)
     if available <= 0:
         return [], 0
-    chooser = EventChooser(session, hook)
+    chooser = EventChooser(session, hook, running=[item.evidence for item in running])
     request = ClaimOptions(
         projects=list_callback_projects(agent, hook),
         limit=available,
-        probe=chooser.is_probing,
+        probe=chooser.is_probing or chooser.skips_unanswered,
         choose=chooser.choose,
         lease_seconds=EVENT_LEASE_SECONDS,
         consumer=consumer_name(lease),
@@ -283,45 +298,50 @@ def _claim_events(
     return events, claimed.claimable
 
 
-def _load_signer(
-    session: Session, lease: CallbackLease, keys: ServerKeys, secrets: CallbackSecrets
-) -> tuple[WebhookKeys, datetime]:
-    """Lock the callback, and return its signing keys and the database's time. Raises LeaseEnded."""
+def _build_template(
+    session: Session,
+    lease: CallbackLease,
+    hook: Callback,
+    agent: Principal,
+    keys: ServerKeys,
+    secrets: CallbackSecrets,
+) -> Delivery:
+    """Lock the callback, and return a delivery without an ID or a body. Raises LeaseEnded."""
     if not is_current(session, lease, locked=True):
         raise LeaseEnded
     now = database_now(session)
     kid, key = keys.get_signing_key(session, now)
-    return WebhookKeys(kid, key, secrets.load_live(session, lease.callback.id, now)), now
-
-
-def _build_delivery(
-    lease: CallbackLease,
-    agent: Principal,
-    event: _ClaimedEvent,
-    signer: WebhookKeys,
-    now: datetime,
-    position: int,
-) -> Delivery:
-    fields = event.fields
     return Delivery(
-        fields["event_id"],
-        event.body,
-        signer,
-        now,
-        agent,
-        lease.head,
+        message_id="",
+        body=b"",
+        signer=WebhookKeys(kid, key, secrets.load_live(session, hook.id, now)),
+        now=now,
+        agent=agent,
+        cursor=lease.head,
+        timeout_seconds=hook.timeout_seconds,
+        gateway_headers=secrets.read_headers(hook),
+        max_result_bytes=context(session).limits.max_payload_bytes,
+    )
+
+
+def _build_delivery(template: Delivery, event: _ClaimedEvent, position: int) -> Delivery:
+    fields = event.fields
+    return replace(
+        template,
+        message_id=fields["event_id"],
+        body=event.body,
         event_id=parse_id(Prefix.EVENT, fields["event_id"]),
         generation=fields["claim_generation"],
         attempt=fields["attempts"],
         has_ordering_key=fields["ordering_key"] is not None,
         traceparent=read_traceparent(fields["traceparent"]),
-        project_id=agent.projects[fields["project"]].id,
+        project_id=template.agent.projects[fields["project"]].id,
         position=position,
         evidence=event.evidence,
     )
 
 
-def _count_in_flight(session: Session, lease: CallbackLease) -> int:
+def count_in_flight(session: Session, lease: CallbackLease) -> int:
     """Count the callback's claimed events, including those that its receiver settles later."""
     is_held = LeaseEntry.recipient_id == lease.callback.agent_id, claimed_by(consumer_name(lease))
     query = indexes.select_events(LeaseEntry.__table__, func.count())

@@ -32,6 +32,8 @@ from restante.permissions.roles import Permission
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.transaction import Database
 
+TEST_TIMEOUT_SECONDS = 10
+"""A test starts no work, and a browser waits for it."""
 BURST = 10
 REFILL_INTERVAL = timedelta(seconds=30)
 """After a burst of tests and retries, a callback allows one more per interval."""
@@ -76,7 +78,16 @@ def prepare_test(
     }
     admin.record(session, Action.CALLBACK_TEST, hook.public_id)
     message_id = encode_id(Prefix.ATTEMPT, attempt_id)
-    return PreparedTest(message_id, orjson.dumps(body), signer, now, hook, attempt_id)
+    return PreparedTest(
+        message_id,
+        orjson.dumps(body),
+        signer,
+        now,
+        hook,
+        attempt_id,
+        timeout_seconds=min(hook.timeout_seconds, TEST_TIMEOUT_SECONDS),
+        gateway_headers=secrets.read_headers(hook),
+    )
 
 
 def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:

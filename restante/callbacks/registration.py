@@ -8,8 +8,9 @@ A suspension drops no events: undelivered events stay in the inbox for the agent
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 import orjson
@@ -22,6 +23,8 @@ from restante.audit.entries import Action, AuditContext
 from restante.callbacks import callbacks
 from restante.callbacks.callbacks import status_after
 from restante.callbacks.challenge import Challenge, count_challenge, new_challenge
+from restante.callbacks.headers import check_headers
+from restante.callbacks.refusals import explain_refused_url
 from restante.callbacks.scheduler import (
     load_active_agents,
 )
@@ -49,16 +52,25 @@ from restante.storage.tenant_status import not_suspended
 MAX_CALLBACKS = 20
 MAX_IN_FLIGHT = 1_000
 DEFAULT_IN_FLIGHT = 10
+MAX_TIMEOUT_SECONDS = 600
+DEFAULT_TIMEOUT_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
 class CallbackConfig:
-    """A callback's requested configuration. `projects=None` means all with a `callback` grant."""
+    """A callback's requested configuration.
+
+    Attributes:
+        projects: None means all projects in which the agent has a `callback` grant.
+        headers: None keeps the current headers, unless the URL changes.
+    """
 
     target: Target
     mode: CallbackMode
     projects: tuple[str, ...] | None
     max_in_flight: int
+    timeout_seconds: int = DEFAULT_TIMEOUT_SECONDS
+    headers: Mapping[str, str] | None = field(default=None, repr=False)
 
 
 def check_callback_url(url: str, policy: Policy) -> Target:
@@ -66,7 +78,7 @@ def check_callback_url(url: str, policy: Policy) -> Target:
     try:
         return check_url(url, policy)
     except EgressRefused as error:
-        raise CallbackRefused from error
+        raise CallbackRefused(explain_refused_url(url, policy)) from error
 
 
 def register(
@@ -80,19 +92,22 @@ def register(
 ) -> Challenge:
     """Create a callback and return its first challenge.
 
+    It replaces the agent's registrations that have never passed a challenge.
+
     Raises:
         CallbackConflict: The agent already has `MAX_CALLBACKS` callbacks.
         RateLimited: The host has reached its limit of challenges.
-        ValidationFailed: The secret is invalid.
+        ValidationFailed: The secret or a header is invalid.
     """
     check_secret(secret)
     lock_tenant_row(session, agent.tenant_id)  # The insert locks it anyway, and it must come first.
+    now = database_now(session)
+    replaced = _remove_unverified(session, agent, now)
     own = select(Callback.callback_id).where(Callback.agent_id == agent.id)
     if count_rows(session, own.where(Callback.status != CallbackStatus.REMOVED)) >= MAX_CALLBACKS:
         raise CallbackConflict(
             f"The agent already has the maximum of {MAX_CALLBACKS} callbacks. Delete one first."
         )
-    now = database_now(session)
     hook = Callback(
         callback_id=new_id(),
         tenant_id=agent.tenant_id,
@@ -100,13 +115,33 @@ def register(
         status=CallbackStatus.CHALLENGE_FAILED,
         created_at=now,
     )
-    _configure(hook, config, now)
+    _configure(hook, config, secrets, now)
     session.add(hook)
     session.flush()
     secrets.add(session, hook.id, secret, now=now)
+    for old in replaced:
+        reason = f"replaced by {hook.public_id}"
+        record(
+            session, agent.tenant_id, audit, Action.CALLBACK_REMOVE, old.public_id, reason=reason
+        )
     reason = _describe_config(config)
     record(session, agent.tenant_id, audit, Action.CALLBACK_REGISTER, hook.public_id, reason=reason)
-    return _start_challenge(session, hook, secret)
+    return _start_challenge(session, hook, secrets)
+
+
+def _remove_unverified(session: Session, agent: Principal, now: datetime) -> list[Callback]:
+    """Remove and return the callbacks that never passed a challenge, unless one is still running."""
+    failed = select(Callback.callback_id).where(
+        Callback.agent_id == agent.id, Callback.status == CallbackStatus.CHALLENGE_FAILED
+    )
+    removed = []
+    for callback_id in sorted(session.scalars(failed)):
+        with suppress(NotFound):  # The agent has just removed it.
+            hook = callbacks.lock_callback(session, agent.tenant_id, callback_id)
+            if not hook.has_ever_passed and (hook.challenge_ends_at or now) <= now:
+                _mark_removed(session, hook)
+                removed.append(hook)
+    return removed
 
 
 def restart_challenge(
@@ -120,8 +155,7 @@ def restart_challenge(
     """Start a new challenge for a callback. Raises NotFound, CallbackConflict or RateLimited."""
     hook = callbacks.lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
     status_after(hook, callbacks.CallbackTransition.CHALLENGE_PASSED)
-    newest = secrets.load_live(session, callback_id, database_now(session))[0]
-    return _start_challenge(session, hook, newest)
+    return _start_challenge(session, hook, secrets)
 
 
 def change(
@@ -135,28 +169,30 @@ def change(
 ) -> Challenge | None:
     """Update a callback, and return a new challenge if it must be verified and approved again.
 
-    That is the case if its URL, mode or projects change. Raises NotFound, CallbackConflict or
-    RateLimited.
+    That is the case if its URL, mode or projects change. Raises NotFound, CallbackConflict,
+    RateLimited or ValidationFailed.
     """
     hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     requested = (config.target.url, config.mode, config.projects)
     needs_challenge = (hook.url, hook.mode, hook.projects) != requested
-    if not needs_challenge and hook.max_in_flight == config.max_in_flight:
+    limits = (config.max_in_flight, config.timeout_seconds)
+    has_same_limits = (hook.max_in_flight, hook.timeout_seconds) == limits
+    if not needs_challenge and has_same_limits and config.headers is None:
         return None
     now = database_now(session)
     if needs_challenge:
         callbacks.change_status(hook, callbacks.CallbackTransition.CHANGE, now)
         hook.status_reason = hook.approved_at = hook.notified_cursor = None
         hook.challenged_at = hook.challenge_address_class = hook.challenge_cause = None
+        hook.challenge_reason = hook.challenge_detail = None
         hook.reset_health()
-    _configure(hook, config, now)
+    _configure(hook, config, secrets, now)
     session.flush()
     reason = _describe_config(config)
     record(session, agent.tenant_id, audit, Action.CALLBACK_UPDATE, hook.public_id, reason=reason)
     if not needs_challenge:
         return None
-    newest = secrets.load_live(session, callback_id, now)[0]
-    return _start_challenge(session, hook, newest)
+    return _start_challenge(session, hook, secrets)
 
 
 def change_secret(
@@ -196,6 +232,7 @@ def _mark_removed(session: Session, hook: Callback) -> None:
     now = database_now(session)
     callbacks.change_status(hook, callbacks.CallbackTransition.REMOVE, now)
     hook.removed_at, hook.challenge_id = now, None
+    hook.header_names, hook.headers_encrypted = (), None
     hook.lease_generation += 1
     session.flush()
     delete_secrets(session, hook.id)
@@ -207,19 +244,31 @@ def describe_url_error(error: CallbackRefused) -> str:
     return f"the URL is not allowed{detail}"
 
 
-def _start_challenge(session: Session, hook: Callback, secret: str) -> Challenge:
+def _start_challenge(session: Session, hook: Callback, secrets: CallbackSecrets) -> Challenge:
     """Count a new challenge against the host's limit, and make it the callback's only valid one."""
-    challenge = new_challenge(hook.id, url=hook.url, secret=secret, now=database_now(session))
-    host = parse_url(hook.url).host
-    count_challenge(session, host, callback_id=hook.id, challenge_id=challenge.id)
+    now, headers = database_now(session), secrets.read_headers(hook)
+    newest = secrets.load_live(session, hook.id, now)[0]
+    challenge = new_challenge(hook.id, url=hook.url, secret=newest, now=now, headers=headers)
+    target = parse_url(hook.url)
+    # The limit protects other people's hosts. Only a local demo's own receivers can use plain HTTP.
+    if target.scheme == "https":
+        count_challenge(session, target.host, callback_id=hook.id, challenge_id=challenge.id)
     hook.challenge_id, hook.challenge_ends_at = challenge.id, challenge.ends_at
     session.flush()
     return challenge
 
 
-def _configure(hook: Callback, config: CallbackConfig, now: datetime) -> None:
+def _configure(
+    hook: Callback, config: CallbackConfig, secrets: CallbackSecrets, now: datetime
+) -> None:
+    if config.headers is not None:
+        check_headers(config.headers)
+        secrets.set_headers(hook, config.headers)
+    elif hook.url != config.target.url:
+        secrets.set_headers(hook, {})  # The new endpoint must not get the old one's credentials.
     hook.url, hook.mode, hook.projects = config.target.url, config.mode, config.projects
-    hook.max_in_flight, hook.changed_at = config.max_in_flight, now
+    hook.max_in_flight, hook.timeout_seconds = config.max_in_flight, config.timeout_seconds
+    hook.changed_at = now
 
 
 def prune_callbacks(session: Session) -> int:
@@ -239,7 +288,8 @@ def prune_callbacks(session: Session) -> int:
 
 def _describe_config(config: CallbackConfig) -> str:
     """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
-    return f"mode {config.mode}, host {config.target.authority}"
+    text = f"mode {config.mode}, host {config.target.authority}"
+    return f"{text}, headers {' '.join(config.headers)}" if config.headers else text
 
 
 SUSPENDED_EVENT_TYPE = "callback_suspended"

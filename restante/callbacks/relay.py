@@ -9,11 +9,12 @@ from __future__ import annotations
 import logging
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
@@ -23,23 +24,29 @@ from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import scheduler
 from restante.callbacks.approval import CHALLENGE_RETRY_DELAY, record_challenge
-from restante.callbacks.attempts import end_lease, record_attempt, release_unsent
+from restante.callbacks.attempts import end_lease, record_attempt, release_event
 from restante.callbacks.bad_events import is_backlog_failing
 from restante.callbacks.challenge import ChallengeFailure, new_challenge
 from restante.callbacks.challenger import Challenger
-from restante.callbacks.circuit_breaker import next_concurrency
 from restante.callbacks.delivery import (
+    EMPTY_BATCH,
+    POSITIONS_PER_LEASE,
     Delivery,
     DeliveryBatch,
     DeliveryResult,
     LeaseEnded,
+    count_in_flight,
     prepare_batch,
 )
+from restante.callbacks.headers import hide_values
+from restante.callbacks.open_requests import can_send_more, renew_leases
+from restante.callbacks.outcomes import OutcomeReader
 from restante.callbacks.registration import restart_challenge
 from restante.callbacks.secrets import CallbackSecrets
 from restante.callbacks.sending import send_signed
+from restante.callbacks.window import DeliveryWindow, FinishedRequest
 from restante.egress.client import Egress
-from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
+from restante.errors import CallbackConflict, NotFound, OutcomeUnknown, Overloaded, RateLimited
 from restante.models.callbacks import Callback, DeliveryOutcome
 from restante.semaphore import FairSemaphore, Owner
 from restante.storage.clock import database_now
@@ -79,7 +86,12 @@ log = logging.getLogger("restante.callbacks")
 
 MAX_DELIVERIES_PER_LEASE = 50
 MAX_CLAIMING_SECONDS = 10.0
-"""After this time a lease claims no more events, because other callbacks may need its slot."""
+"""After this time a lease gives up its slot, because other callbacks may need it."""
+MAX_OPEN_REQUESTS = 512
+"""With this many open requests, the relay gives each callback only one. That bounds its sockets."""
+RENEWALS_PER_LEASE = 4
+SHUTDOWN_SECONDS = 2.0
+"""How long a relay that stops waits for open requests, before it releases their events."""
 DATABASE_RETRY_SECONDS = 15.0
 """How long to retry a busy database before and after a delivery. A lease is four times as long."""
 MAX_TRANSACTIONS = 4
@@ -90,18 +102,22 @@ turns could otherwise send every attempt of an event to the same dead backend.""
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class LeaseProgress:
-    """Whether the lease continues after a delivery, and how long the receiver took."""
-
-    continues: bool
-    seconds: float
+StartTasks = Callable[[Sequence[Callable[[], Any]]], Sequence[Future[Any]]]
+"""A function that starts tasks, such as the requests of a batch, and returns their futures."""
 
 
-ParallelMap = Callable[
-    [Callable[[Delivery], LeaseProgress], Sequence[Delivery]], Iterable[LeaseProgress]
-]
-"""A function that runs the deliveries of a batch. The built-in `map` runs them sequentially."""
+def run_task(task: Callable[[], T], future: Future[T]) -> Future[T]:
+    """Run a task, store its result or its exception in `future`, and return the future."""
+    try:
+        future.set_result(task())
+    except Exception as error:  # noqa: BLE001 - The future's reader raises it.
+        future.set_exception(error)
+    return future
+
+
+def run_in_order(tasks: Sequence[Callable[[], T]]) -> list[Future[T]]:
+    """Run tasks one after another in this thread. This is the default for `Relay.start_tasks`."""
+    return [run_task(task, Future()) for task in tasks]
 
 
 @dataclass(eq=False, repr=False)
@@ -113,7 +129,7 @@ class Relay:
     secrets: CallbackSecrets
     keys: ServerKeys
     _: KW_ONLY
-    map_parallel: ParallelMap = map
+    start_tasks: StartTasks = run_in_order
     tracing: Tracing = untraced
     clock: Callable[[], float] = time.monotonic
     sleep: Callable[[float], None] = time.sleep
@@ -121,49 +137,42 @@ class Relay:
     def __post_init__(self) -> None:
         self._transaction_slots = FairSemaphore(MAX_TRANSACTIONS)
         self._challenger = Challenger(self.database, self.egress, self.secrets)
+        self._open_requests: set[Future[FinishedRequest]] = set()
+        self._is_crowded = False
+        self._stopped_at: Future[float] = Future()
 
     def acquire_leases(self, capacity: scheduler.Capacity) -> scheduler.AcquiredLeases:
         """Lease as many due callbacks as `capacity` allows."""
-        return self._run(lambda s: scheduler.lease_callbacks(s, capacity))
+        acquired = self._run(lambda s: scheduler.lease_callbacks(s, capacity))
+        self._is_crowded = acquired.is_crowded
+        return acquired
 
     def run_lease(self, lease: scheduler.CallbackLease) -> int:
         """Send a leased callback's deliveries, and return how many were sent.
 
-        Stops when nothing is left, a delivery fails, or the lease reaches its limit of time or
-        deliveries.
+        Stops when nothing is left, a delivery fails, or the lease must give up its slot.
         """
-        started, sent, concurrency = self.clock(), 0, lease.concurrency
-        while sent < MAX_DELIVERIES_PER_LEASE and self.clock() - started < MAX_CLAIMING_SECONDS:
-            try:
-                batch = self._prepare(lease, concurrency, sent)
-            except LeaseEnded:
-                log.info(
-                    "The relay stopped delivering because it no longer holds the callback's lease.",
-                    extra={"tag": "callback_turn_over", "callback": lease.callback.public_id},
-                )
-                return sent
-            if not batch.deliveries:
-                break
-            # Recording this delivery also ends the lease.
-            is_final = batch.is_last and len(batch.deliveries) == 1
-            deliver = partial(
-                self._deliver, lease, final_concurrency=concurrency if is_final else None
+        window = DeliveryWindow(lease.concurrency, lease.callback.max_in_flight, self.clock)
+        try:
+            is_idle = self._send_backlog(lease, window)
+        except LeaseEnded:
+            log.info(
+                "The relay stopped delivering because it no longer holds the callback's lease.",
+                extra={"tag": "callback_turn_over", "callback": lease.callback.public_id},
             )
-            reports = list(self.map_parallel(deliver, batch.deliveries))
-            sent += len(reports)
-            if not all(report.continues for report in reports):
-                return sent
-            if len(reports) == concurrency:
-                slowest = max(report.seconds for report in reports)
-                limit = lease.callback.max_in_flight
-                concurrency = next_concurrency(concurrency, slowest_seconds=slowest, limit=limit)
-            if batch.is_last:
-                break
-        else:
-            self._end_lease(lease, concurrency, idle=False)
-            return sent
-        self._end_lease(lease, concurrency, idle=True)
-        return sent
+            return window.sent
+        finally:
+            self._finish_requests(lease, window)
+        if window.error is not None:
+            raise window.error
+        if window.has_lease:
+            self._end_lease(lease, window.size, idle=is_idle)
+        return window.sent
+
+    def stop(self) -> None:
+        """Make every `run_lease` return soon. Another relay repeats the requests that stay open."""
+        if not self._stopped_at.done():
+            self._stopped_at.set_result(self.clock())
 
     def abandon_lease(self, lease: scheduler.CallbackLease) -> None:
         """End a lease after an error, so that the callback is due in one second and not at its expiry."""
@@ -171,12 +180,18 @@ class Relay:
 
     def post(self, lease: scheduler.CallbackLease, delivery: Delivery) -> DeliveryResult:
         """Send one delivery. The egress policy checks the URL every time. Raises LeaseEnded."""
+        reader = None
+        if delivery.event_id is not None:
+            hide = partial(hide_values, headers=delivery.gateway_headers)
+            reader = OutcomeReader(
+                delivery.event_id, delivery.generation, delivery.max_result_bytes, hide
+            )
         with self.tracing(lease, delivery) as span:
             result = send_signed(
                 self.egress,
                 lease.callback,
                 delivery,
-                carries_event=delivery.event_id is not None,
+                reader=reader,
                 traceparent=span.traceparent,
                 before_send=partial(self._check_lease, lease),
                 clock=self.clock,
@@ -216,32 +231,101 @@ class Relay:
             )
         return True
 
-    def _prepare(self, lease: scheduler.CallbackLease, limit: int, sent: int) -> DeliveryBatch:
-        return self._run_with_retry(
-            lease,
-            lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit, sent=sent),
-        )
+    def _send_backlog(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> bool:
+        """Start requests until the lease must end. Return whether nothing is left to send."""
+        is_last = False
+        while self._may_continue(window):
+            batch = self._prepare(lease, window)
+            if batch.deliveries:
+                window.send(batch.deliveries, partial(self._start_requests, lease))
+                is_last = batch.is_last
+            elif window.running:
+                window.wait()
+            else:
+                return True
+            if is_last and not window.running:
+                return True
+            self._renew_if_due(lease, window)
+        return False
+
+    def _may_continue(self, window: DeliveryWindow) -> bool:
+        if not window.has_lease or window.error or self._stopped_at.done():
+            return False
+        if window.running and not self._is_crowded:  # A slow request keeps the slot anyway.
+            return window.sent + window.size < POSITIONS_PER_LEASE
+        seconds = self.clock() - window.opened_at
+        return window.sent < MAX_DELIVERIES_PER_LEASE and seconds < MAX_CLAIMING_SECONDS
+
+    def _prepare(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> DeliveryBatch:
+        """Claim as many events as the endpoint and the relay have room for."""
+        spare = MAX_OPEN_REQUESTS - len(self._open_requests)
+        if window.running and (spare <= 0 or not self._make_room(lease, window)):
+            return EMPTY_BATCH
+        limit = min(window.room, max(spare, 1))
+        prepare = partial(prepare_batch, limit=limit, sent=window.sent, running=window.running)
+        return self._run_with_retry(lease, lambda s: prepare(s, lease, self.keys, self.secrets))
+
+    def _make_room(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> bool:
+        """Return whether another event can be sent beside the slow requests."""
+        if window.is_endpoint_busy:
+            return False
+        if not self._run_with_retry(lease, lambda s: can_send_more(s, lease, window.running)):
+            return False
+        if not window.room:
+            (answer,) = self.start_tasks([partial(self._answers, lease, window.running[-1])])
+            wait([answer, self._stopped_at], return_when=FIRST_COMPLETED)
+            window.record_challenge(is_answered=answer.done() and answer.result())
+        return window.room > 0
+
+    def _start_requests(
+        self, lease: scheduler.CallbackLease, batch: Sequence[Delivery]
+    ) -> Sequence[Future[FinishedRequest]]:
+        futures = self.start_tasks([partial(self._deliver, lease, item) for item in batch])
+        for future in futures:
+            self._open_requests.add(future)
+            future.add_done_callback(self._open_requests.discard)
+        return futures
+
+    def _finish_requests(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> None:
+        """Wait for the open requests. If the relay stops first, release their events."""
+        while window.running:
+            if (
+                self._stopped_at.done()
+                and self.clock() >= self._stopped_at.result() + SHUTDOWN_SECONDS
+            ):
+                break
+            window.wait()
+            self._renew_if_due(lease, window)
+        for delivery in window.running:
+            self._run_with_retry(lease, partial(release_event, delivery=delivery))
+
+    def _renew_if_due(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> None:
+        now, interval = self.clock(), scheduler.LEASE_DURATION / RENEWALS_PER_LEASE
+        if window.running and now - window.renewed_at >= interval.total_seconds():
+            with suppress(Overloaded, OutcomeUnknown):  # The next call tries again.
+                self._run(lambda s: renew_leases(s, lease, window.running), lease.tenant_id)
+                window.renewed_at = now
 
     def _check_lease(self, lease: scheduler.CallbackLease) -> None:
         """Raise LeaseEnded if the lease has ended. Runs after connecting, before any byte is sent."""
         if not self._run_with_retry(lease, lambda s: scheduler.is_current(s, lease)):
             raise LeaseEnded
 
-    def _deliver(
-        self, lease: scheduler.CallbackLease, delivery: Delivery, *, final_concurrency: int | None
-    ) -> LeaseProgress:
+    def _deliver(self, lease: scheduler.CallbackLease, delivery: Delivery) -> FinishedRequest:
         try:
             result = self._post_and_classify(lease, delivery)
         except Exception as error:
-            self._run_with_retry(lease, lambda s: release_unsent(s, delivery))
+            self._run_with_retry(lease, lambda s: release_event(s, delivery))
             if not isinstance(error, LeaseEnded):
                 raise  # The relay still holds the lease, and the caller must abandon it.
-            return LeaseProgress(continues=False, seconds=0.0)
-        record = partial(record_attempt, final_concurrency=final_concurrency)
-        continues = self._run_with_retry(lease, lambda s: record(s, lease, delivery, result))
+            return FinishedRequest(continues=False, seconds=0.0, ended_at=self.clock())
+        ended_at = self.clock()
+        continues = self._run_with_retry(
+            lease, lambda s: record_attempt(s, lease, delivery, result)
+        )
         if delivery.event_id is not None and result.is_unavailable:
             self._run_with_retry(lease, lambda s: refund_claim(s, delivery.agent.id))
-        return LeaseProgress(continues=continues, seconds=result.seconds)
+        return FinishedRequest(continues, result.seconds, ended_at)
 
     def _post_and_classify(
         self, lease: scheduler.CallbackLease, delivery: Delivery
@@ -273,20 +357,32 @@ class Relay:
             return True
         if not (delivery.evidence.is_only_event and result.is_timeout):
             return False
+        if self._run_with_retry(lease, lambda s: count_in_flight(s, lease)) > 1:
+            return False  # Later events have joined it, and may hang too.
         check = partial(is_backlog_failing, hook=lease.callback, event_id=delivery.event_id)
         return not self._run_with_retry(lease, check)
 
     def _is_up(self, lease: scheduler.CallbackLease, delivery: Delivery) -> bool:
         """Return whether the endpoint answers several challenges in a row. Nothing is recorded."""
-        hook, secret = lease.callback, delivery.signer.secrets[0]
         for _ in range(random.choice(LIVENESS_CHALLENGES)):  # noqa: S311 - The number is no secret.
             if not self._run_with_retry(lease, lambda s: scheduler.is_current(s, lease)):
                 return False
-            challenge = new_challenge(hook.id, url=hook.url, secret=secret, now=delivery.now)
-            result = self._challenger.post(hook.tenant_id, challenge)
-            if result.reason is ChallengeFailure.UNREACHABLE or result.is_down:
+            if not self._answers(lease, delivery):
                 return False
         return True
+
+    def _answers(self, lease: scheduler.CallbackLease, delivery: Delivery) -> bool:
+        """Return whether the endpoint responds to one challenge, sent with a delivery's settings."""
+        hook = lease.callback
+        challenge = new_challenge(
+            hook.id,
+            url=hook.url,
+            secret=delivery.signer.secrets[0],
+            now=self._run_with_retry(lease, database_now),
+            headers=delivery.gateway_headers,
+        )
+        result = self._challenger.post(hook.tenant_id, challenge)
+        return result.reason is not ChallengeFailure.UNREACHABLE and not result.is_down
 
     def _end_lease(self, lease: scheduler.CallbackLease, concurrency: int, *, idle: bool) -> None:
         self._run_with_retry(

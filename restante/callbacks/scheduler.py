@@ -32,9 +32,11 @@ from restante.storage.tenant_status import not_suspended
 
 _DELIVERY_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.CALLBACK)
 
-MAX_LEASES = 64
-MAX_DEGRADED_LEASES = 16
-MAX_TENANT_LEASES = 32
+MAX_LEASES = 256
+MAX_DEGRADED_LEASES = 192
+MAX_TENANT_LEASES = 128
+MAX_TENANT_DEGRADED_LEASES = 96
+"""A tenant with this many leases keeps its remaining slots for healthy receivers."""
 
 
 class LeaseCandidate(Protocol):
@@ -89,7 +91,8 @@ class Capacity:
         for lease in self._round_robin(candidates):
             running = self.by_tenant.get(lease.tenant_id, 0)
             tenant_total = running + sum(other.tenant_id == lease.tenant_id for other in chosen)
-            if tenant_total >= MAX_TENANT_LEASES or (lease.degraded and free_degraded <= 0):
+            share = MAX_TENANT_DEGRADED_LEASES if lease.degraded else MAX_TENANT_LEASES
+            if tenant_total >= share or (lease.degraded and free_degraded <= 0):
                 over_share.append(lease)
             elif len(chosen) < self.free:
                 chosen.append(lease)
@@ -189,10 +192,12 @@ class AcquiredLeases:
 
     Attributes:
         has_more: Whether more callbacks may be due.
+        is_crowded: Whether a callback with work got no slot.
     """
 
     leases: list[CallbackLease]
     has_more: bool
+    is_crowded: bool = False
 
 
 def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
@@ -224,7 +229,13 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
         values = {"lease_generation": Callback.lease_generation + 1, "circuit": circuit}
         _set_due(session, in_state, now + LEASE_DURATION, **values)
     has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
-    return AcquiredLeases(chosen, has_more)
+    return AcquiredLeases(chosen, has_more, is_crowded=len(chosen) < len(candidates))
+
+
+def renew_lease(session: Session, lease: CallbackLease) -> None:
+    """Extend a lease to `LEASE_DURATION` from now, if it is still current."""
+    if is_current(session, lease, locked=True):
+        _set_due(session, [lease.callback.id], database_now(session) + LEASE_DURATION)
 
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import hmac
 import secrets as randomness
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
 
+import orjson
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
@@ -21,7 +22,7 @@ from restante.callbacks.callbacks import lock_callback
 from restante.crypto import Encryptor
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id, parse_id
-from restante.models.callbacks import CallbackSecret
+from restante.models.callbacks import Callback, CallbackSecret
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now
 
@@ -76,7 +77,7 @@ ROTATION_OVERLAP = timedelta(hours=24)
 
 
 class CallbackSecrets:
-    """The store for callback secrets, which encrypts them with the server's `secret_keys`."""
+    """The store for secrets and gateway headers, which encrypts them with the server's `secret_keys`."""
 
     def __init__(self, secret_keys: Sequence[str]) -> None:
         self._encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
@@ -112,6 +113,18 @@ class CallbackSecrets:
         )
         decrypt = self._encryptor.decrypt
         return [decrypt(encrypted, encryption_context(id_)).decode() for id_, encrypted in rows]
+
+    def set_headers(self, hook: Callback, headers: Mapping[str, str]) -> None:
+        """Replace the gateway headers of a new or locked callback."""
+        hook.header_names, hook.headers_encrypted = tuple(headers), None
+        if headers:
+            hook.headers_encrypted = self._encryptor.encrypt(orjson.dumps(headers), hook.public_id)
+
+    def read_headers(self, hook: Callback) -> dict[str, str]:
+        """Return a callback's gateway headers. Fails if they cannot be decrypted."""
+        if hook.headers_encrypted is None:
+            return {}
+        return dict(orjson.loads(self._encryptor.decrypt(hook.headers_encrypted, hook.public_id)))
 
 
 def delete_secrets(session: Session, callback_id: bytes) -> None:

@@ -5,18 +5,22 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from dataclasses import replace
 
 from restante.callbacks import delivery
 from restante.callbacks.challenger import classify_egress_error, describe_egress_error
+from restante.callbacks.headers import hide_values
+from restante.callbacks.outcomes import ENVELOPE_BYTES, OUTCOME_HEADER, OutcomeReader
 from restante.callbacks.signing import Message, build_signed_headers
-from restante.egress.client import Egress
+from restante.egress.client import Egress, EgressResponse, LargerBody
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url
+from restante.inbox.leasing.settle import Ack, Release
 from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
 
 log = logging.getLogger("restante.callbacks")
 
-DELIVERY_TIMEOUT_SECONDS = 10.0
+KEPT_BODY_BYTES = 4 * 1024
 
 
 def send_signed(
@@ -25,7 +29,7 @@ def send_signed(
     message: Message,
     *,
     before_send: Callable[[], None],
-    carries_event: bool = False,
+    reader: OutcomeReader | None = None,
     traceparent: str | None = None,
     clock: Callable[[], float] = time.monotonic,
 ) -> delivery.DeliveryResult:
@@ -33,9 +37,12 @@ def send_signed(
 
     Args:
         before_send: Called after connecting. If it raises an error, nothing is sent.
-        carries_event: Whether the receiver can reject the message as an invalid event.
+        reader: Reads the handler's outcome. It is None if the message carries no event.
     """
     started, headers = clock(), dict[str, str]()
+    larger_body = None
+    if reader is not None:
+        larger_body = LargerBody(OUTCOME_HEADER, reader.max_result_bytes + ENVELOPE_BYTES)
     try:
         headers = build_signed_headers(
             parse_url(hook.url),
@@ -44,6 +51,7 @@ def send_signed(
             signer=message.signer,
             now=message.now,
         )
+        headers |= {"Restante-Timeout": str(message.timeout_seconds), **message.gateway_headers}
         if traceparent is not None:
             headers["traceparent"] = traceparent
         response = egress.send(
@@ -51,7 +59,8 @@ def send_signed(
             hook.url,
             headers=headers,
             body=message.body,
-            total_seconds=DELIVERY_TIMEOUT_SECONDS,
+            response_seconds=message.timeout_seconds,
+            larger_body=larger_body,
             before_send=before_send,
             tenant_id=hook.tenant_id,
         )
@@ -70,12 +79,39 @@ def send_signed(
         return delivery.DeliveryResult(
             outcome, None, clock() - started, cause=cause, request_headers=headers
         )
-    return delivery.DeliveryResult(
-        delivery.classify_status(response.status, carried_event=carries_event),
+    text = hide_values(response.body.decode(errors="replace"), message.gateway_headers)
+    result = delivery.DeliveryResult(
+        delivery.classify_status(response.status, carried_event=reader is not None),
         response.status,
         response.seconds,
         delivery.parse_retry_after(response, message.now),
         request_headers=headers,
-        response_body=response.body,
-        reports_outage=response.headers.get("restante-outcome") == "outage",
+        response_body=text.encode()[:KEPT_BODY_BYTES],
+        reports_outage=response.headers.get(OUTCOME_HEADER) == "outage",
     )
+    return result if reader is None else _add_handler_outcome(result, response, reader)
+
+
+def _add_handler_outcome(
+    result: delivery.DeliveryResult, response: EgressResponse, reader: OutcomeReader
+) -> delivery.DeliveryResult:
+    """Add the outcome that the response reports. An error status never completes an event."""
+    if OUTCOME_HEADER not in response.headers:
+        return result
+    if result.outcome in (DeliveryOutcome.ACCEPTED, DeliveryOutcome.GONE):
+        return result
+    reported = reader.read(response)
+    match reported.settlement:
+        case Release(outage=str()):
+            outcome = DeliveryOutcome.FAILED
+        case _ if result.reports_outage:  # An outage needs no valid body.
+            return replace(result, outcome=DeliveryOutcome.FAILED)
+        case Ack() if not response.ok:
+            return result
+        case Ack():
+            outcome = DeliveryOutcome.DELIVERED
+        case Release(error=None):
+            outcome = DeliveryOutcome.RELEASED
+        case _:
+            outcome = DeliveryOutcome.REFUSED
+    return replace(result, outcome=outcome, reported=reported)

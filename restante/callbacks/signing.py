@@ -9,7 +9,7 @@ import hmac
 import secrets
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from hashlib import sha256
 from typing import Any
@@ -45,6 +45,9 @@ class Message:
     body: bytes
     signer: WebhookKeys = field(repr=False)
     now: datetime
+    _: KW_ONLY
+    timeout_seconds: int
+    gateway_headers: Mapping[str, str] = field(repr=False)
 
 
 def build_signed_headers(

@@ -53,7 +53,7 @@ MAX_RESPONSES = 8
 # h11 allows control characters in header values, but this client sends only printable ASCII.
 _PRINTABLE = re.compile(r"[ -~]*")
 # These headers frame the message or change its destination, so callers cannot set them.
-_RESERVED_HEADERS = frozenset(
+RESERVED_HEADERS = frozenset(
     {
         *("accept-encoding", "connection", "content-length", "cookie", "expect", "host"),
         *("keep-alive", "proxy-authorization", "te", "trailer", "transfer-encoding", "upgrade"),
@@ -76,8 +76,21 @@ def new_http_state() -> h11.Connection:
     return h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_OVERHEAD_BYTES)
 
 
+@dataclass(frozen=True, slots=True)
+class LargerBody:
+    """A higher limit in bytes for the body of a response that has `header` (in lower case)."""
+
+    header: str
+    limit: int
+
+
 def read_response(
-    http: h11.Connection, connection: Connection, *, method: str, limit: int
+    http: h11.Connection,
+    connection: Connection,
+    *,
+    method: str,
+    limit: int,
+    larger: LargerBody | None = None,
 ) -> ParsedResponse:
     """Read the final response and at most `limit` bytes of its body.
 
@@ -94,6 +107,9 @@ def read_response(
     has_body = method != "HEAD" and response.status_code not in (204, 304)
     if has_body and "transfer-encoding" in headers and "content-length" in headers:
         raise _protocol_error("both Content-Length and Transfer-Encoding are set")
+    if larger is not None and larger.header in headers:
+        limit = larger.limit
+        events = _read_events(http, connection, max_bytes=MAX_OVERHEAD_BYTES + limit)
     body = bytearray()
     while len(body) <= limit and isinstance(event := next(events), h11.Data):
         body += event.data
@@ -157,7 +173,7 @@ def encode_request(
     """
     header_list = [("Host", target.authority)]
     for name, value in headers.items():
-        if name.lower() in _RESERVED_HEADERS or not _PRINTABLE.fullmatch(value):
+        if name.lower() in RESERVED_HEADERS or not _PRINTABLE.fullmatch(value):
             raise ValueError(f"The header {name!r} is reserved or has an invalid value.")
         header_list.append((name, value))
     if body is not None:
@@ -255,6 +271,8 @@ class Egress:
         body: bytes | None = None,
         purpose: Purpose = Purpose.CALLBACK,
         total_seconds: float = TOTAL_SECONDS,
+        response_seconds: float | None = None,
+        larger_body: LargerBody | None = None,
         before_send: Callable[[], None] | None = None,
         tenant_id: bytes = SERVER,
     ) -> EgressResponse:
@@ -267,6 +285,9 @@ class Egress:
             body: The request body, which is sent unchanged.
             purpose: Selects the policy's exceptions and the limit on the response body.
             total_seconds: The deadline for the lookup, connection, request and response together.
+            response_seconds: A separate deadline for the request and the response. `total_seconds`
+                then covers only the lookup and the connection.
+            larger_body: An exception to the purpose's limit on the response body.
             before_send: Called after connecting. If it raises an exception, the request is not
                 sent. Its duration does not count against the deadline.
             tenant_id: The tenant whose share of the DNS lookup threads is used.
@@ -292,10 +313,16 @@ class Egress:
                 hook_seconds = self.clock() - hook_started_at
                 deadline.extend(hook_seconds)
                 started_at += hook_seconds
+            if response_seconds is not None:
+                deadline.restart(response_seconds)
             with _wrap_unexpected_errors():
                 connection.send(message)
                 response = read_response(
-                    http, connection, method=method, limit=MAX_RESPONSE_BYTES[purpose]
+                    http,
+                    connection,
+                    method=method,
+                    limit=MAX_RESPONSE_BYTES[purpose],
+                    larger=larger_body,
                 )
         finally:
             connection.close()

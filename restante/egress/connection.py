@@ -33,6 +33,7 @@ LOOKUP_SECONDS = 3.0
 MAX_PROXY_HEADER_BYTES = 8 * 1024
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})(?:[ \r]|$)")
 
+KEEPALIVE_SECONDS = 60
 CHUNK_BYTES = 16 * 1024
 MAX_CERTIFICATE_NAMES = 100
 StepResult = TypeVar("StepResult")
@@ -67,6 +68,10 @@ class Deadline:
     def extend(self, seconds: float) -> None:
         """Postpone the deadline, to exclude time that was spent on other work."""
         self._end += seconds
+
+    def restart(self, seconds: float) -> None:
+        """Set the deadline to `seconds` from now."""
+        self._end = self._clock() + seconds
 
 
 class PooledResolver:
@@ -305,6 +310,10 @@ def _connect(
         connection = socket.socket(family, socket.SOCK_STREAM)
         connection.settimeout(seconds)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # A NAT gateway can drop a connection that is silent while the endpoint works.
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if hasattr(socket, "TCP_KEEPIDLE"):
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
         connection.connect((str(address), port))
     except OSError as error:
         if connection is not None:

@@ -315,7 +315,9 @@ def _erase_profile(batch: _Batch, _: str) -> None:
     batch.session.execute(
         update(Callback)
         .where(Callback.agent_id == agent_id)
-        .values(url=ERASED_URL, status="removed", **cleared)
+        .values(
+            url=ERASED_URL, status="removed", header_names=(), headers_encrypted=None, **cleared
+        )
     )
     callback_ids = batch.session.scalars(
         select(Callback.callback_id).where(Callback.agent_id == agent_id)

@@ -71,6 +71,7 @@ class DeliveryOutcome(StrEnum):
 
     DELIVERED = "delivered"  # 2xx
     ACCEPTED = "accepted"  # 202: the receiver settles the event later
+    RELEASED = "released"  # the receiver returned the event to the inbox, without an error
     GONE = "gone"  # 410: the callback is suspended
     REFUSED = "refused"  # 400, 409, 413, 422, or a bad event's failure: uses an attempt
     FAILED = "failed"  # any other status, or no response: counts against the callback alone
@@ -78,8 +79,12 @@ class DeliveryOutcome(StrEnum):
 
     @property
     def is_success(self) -> bool:
-        """Return whether the receiver responded with 2xx."""
-        return self in (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
+        """Return whether the receiver handled the request without an error."""
+        return self in (
+            DeliveryOutcome.DELIVERED,
+            DeliveryOutcome.ACCEPTED,
+            DeliveryOutcome.RELEASED,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +112,13 @@ class Callback(Resource):
     projects: Mapped[tuple[str, ...] | None] = mapped_column(json_list())
     """Project slugs. NULL means every project that the agent is granted."""
     max_in_flight: Mapped[int]
+    timeout_seconds: Mapped[int] = mapped_column(default=60, server_default="60")
+    """How long the endpoint may work on one delivery."""
+    header_names: Mapped[tuple[str, ...]] = mapped_column(
+        json_list(if_null=()), nullable=True, default=()
+    )
+    headers_encrypted: Mapped[bytes | None] = mapped_column(Blob)
+    """A JSON object with the headers for the endpoint's gateway."""
     status: Mapped[CallbackStatus] = mapped_column(enum_text(CallbackStatus, 20))
     status_reason: Mapped[str | None] = mapped_column(String(500))
     """Why a member or the server set this status, if that needs an explanation."""
@@ -121,6 +133,8 @@ class Callback(Resource):
     """Why the last challenge failed."""
     challenge_cause: Mapped[NetworkCause | None] = mapped_column(enum_text(NetworkCause, 16))
     """The kind of network failure behind `unreachable`. Only tenant admins may see it."""
+    challenge_detail: Mapped[str | None] = mapped_column(String(500))
+    """The exact failure, if the operator has allowed the destination by name. The agent sees it."""
     challenged_at: Mapped[datetime | None]
     """When a challenge last succeeded."""
     challenge_failures: Mapped[int] = mapped_column(default=0, server_default="0")
@@ -161,7 +175,7 @@ class Callback(Resource):
     )
     """The state of the circuit breaker."""
     concurrency: Mapped[int] = mapped_column(default=1, server_default="1")
-    """The number of parallel deliveries in the next batch."""
+    """The number of parallel deliveries at the start of the next lease."""
     last_duration_ms: Mapped[int | None]
     """The duration of the last delivery, successful or not."""
     suspended_at: Mapped[datetime | None]
@@ -203,6 +217,11 @@ class Callback(Resource):
     def is_approved(self) -> bool:
         """Return whether an administrator has approved the current URL and not rejected it since."""
         return self.status in (CallbackStatus.ACTIVE, CallbackStatus.SUSPENDED)
+
+    @property
+    def has_ever_passed(self) -> bool:
+        """Return whether a challenge has ever succeeded, also for an earlier URL."""
+        return self.challenge_latency_ms is not None
 
     @property
     def next_try_at(self) -> datetime | None:
@@ -331,6 +350,8 @@ class CallbackFailure(Model):
     failures: Mapped[int]
     retry_at: Mapped[datetime]
     """When the event may probe the endpoint again. Workers can claim it in the meantime."""
+    was_unanswered: Mapped[bool] = mapped_column(default=False, server_default="0")
+    """Whether one of the requests timed out or lost its connection."""
     stops_endpoint: Mapped[bool]
     """Whether the endpoint was unresponsive right after one of the failures."""
 

@@ -22,7 +22,7 @@ from restante.ids import Prefix, encode_id
 from restante.member_notifications import channels
 from restante.members import oidc_state
 from restante.models.auth import KeyPurpose, ServerKey, SigningKey
-from restante.models.callbacks import CallbackSecret
+from restante.models.callbacks import Callback, CallbackSecret
 from restante.models.members import MemberChannel, OidcTransaction
 from restante.models.sources import SourceSecret
 from restante.sources import secrets as source_secrets
@@ -69,6 +69,12 @@ ENCRYPTED_COLUMNS = (
         CallbackSecret.secret_id,
         purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: callback_secrets.encryption_context(row.secret_id),
+    ),
+    EncryptedColumn(
+        Callback.headers_encrypted,
+        Callback.callback_id,
+        purpose=lambda _: callback_secrets.ENCRYPTION_PURPOSE,
+        context=lambda row: encode_id(Prefix.CALLBACK, row.callback_id),
     ),
     EncryptedColumn(
         SourceSecret.secret_encrypted,

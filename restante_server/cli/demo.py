@@ -167,10 +167,10 @@ def _update_url(file: Path, url: str) -> None:
 
 def format_demo_banner(demo: Demo, url: str, agent_program: Path, *, link: str) -> str:
     """Return the startup message, with a sign-in link and commands to try."""
-    program = shlex.quote(_shorten_path(agent_program))
-    command = shlex.quote(_shorten_path(agent_program.with_name("restante")))
+    program = shlex.quote(shorten_path(agent_program))
+    command = shlex.quote(shorten_path(agent_program.with_name("restante")))
     agent, producer = (
-        shlex.quote(_shorten_path(file)) for file in (demo.agent_file, demo.producer_file)
+        shlex.quote(shorten_path(file)) for file in (demo.agent_file, demo.producer_file)
     )
     return f"""
 Restante is running at {url}
@@ -192,6 +192,6 @@ Restante is running at {url}
 """
 
 
-def _shorten_path(path: Path) -> str:
+def shorten_path(path: Path) -> str:
     """Return the path relative to the working directory if that is shorter."""
     return min(str(path), os.path.relpath(path), key=len)

@@ -1,6 +1,6 @@
 """Deliver webhooks in the background.
 
-Each leased callback gets its own thread, and so does each delivery in a batch, so a slow receiver
+Each leased callback gets its own thread, and so does each of its requests, so a slow receiver
 does not delay others. `Capacity` limits how many callbacks are leased at once, and for which
 tenants.
 """
@@ -8,14 +8,15 @@ tenants.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from functools import partial
+from threading import Thread
+from typing import TYPE_CHECKING, TypeVar
 
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import scheduler
-from restante.callbacks.delivery import Delivery
-from restante.callbacks.relay import LeaseProgress, Relay
+from restante.callbacks.relay import Relay, run_task
 from restante.callbacks.secrets import CallbackSecrets
 from restante.egress.client import Egress
 from restante.models.auth import KeyPurpose
@@ -31,6 +32,9 @@ if TYPE_CHECKING:
 
 
 CHALLENGES_PER_PASS = 5
+STOP_SECONDS = 8.0
+"""The longest wait at shutdown for the leases to release their events."""
+T = TypeVar("T")
 
 
 def make_relay(
@@ -43,21 +47,19 @@ def make_relay(
     keys = ServerKeys(settings.secret_keys, KeyPurpose.WEBHOOK)
     secrets = CallbackSecrets(settings.secret_keys)
     tracing = make_delivery_tracing(tracer_provider)
-    return Relay(database, egress, secrets, keys, map_parallel=deliver_in_parallel, tracing=tracing)
+    return Relay(database, egress, secrets, keys, start_tasks=start_threads, tracing=tracing)
 
 
-def deliver_in_parallel(
-    work: Callable[[Delivery], LeaseProgress], deliveries: Sequence[Delivery]
-) -> list[LeaseProgress]:
-    """Run `work` for each delivery in its own thread, and return the results in order."""
-    if len(deliveries) == 1:
-        return [work(deliveries[0])]
-    with ThreadPoolExecutor(len(deliveries), thread_name_prefix="restante-delivery") as threads:
-        return list(threads.map(work, deliveries))
+def start_threads(tasks: Sequence[Callable[[], T]]) -> list[Future[T]]:
+    """Start each task in a daemon thread. A thread pool would make the process wait at its exit."""
+    futures: list[Future[T]] = [Future() for _ in tasks]
+    for task, future in zip(tasks, futures, strict=True):
+        Thread(target=run_task, args=(task, future), name="restante-webhook", daemon=True).start()
+    return futures
 
 
 class WebhookJob(Job):
-    """A job that leases as many due callbacks as it has free threads, and delivers their events.
+    """A job that leases as many due callbacks as it has free slots, and delivers their events.
 
     If the job was not started as a loop, `run_once` waits for the deliveries to finish.
     """
@@ -65,23 +67,23 @@ class WebhookJob(Job):
     def __init__(self, relay: Relay) -> None:
         super().__init__(relay.database, "callbacks", 1.0, due=DueQuery(Callback.due_at))
         self._relay = relay
-        self._threads = ThreadPoolExecutor(
-            scheduler.MAX_LEASES, thread_name_prefix="restante-webhook"
-        )
         self._running: dict[Future[int], scheduler.CallbackLease] = {}
 
+    def request_stop(self) -> None:
+        super().request_stop()
+        self._relay.stop()
+
     def finish(self) -> None:
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        wait(self._running, STOP_SECONDS)
 
     def run_once(self) -> JobResult:
         self._running = {
             future: lease for future, lease in self._running.items() if not future.done()
         }
         capacity = scheduler.Capacity.from_running(self._running.values())
-        if capacity.free <= 0:
-            return {"turns": 0}
         leased = self._relay.acquire_leases(capacity)
-        started = {self._threads.submit(self._deliver, lease): lease for lease in leased.leases}
+        futures = start_threads([partial(self._deliver, lease) for lease in leased.leases])
+        started = dict(zip(futures, leased.leases, strict=True))
         self._running |= started
         if not self.is_looping:
             wait(started)

@@ -50,7 +50,7 @@ class Endpoint:
         self.now = 0.0
         self.inbox = make_tenant(database).agent(verbs=VERBS)
         self.hooks = Hooks(database)
-        self.callback = self.hooks.active(self.inbox)
+        self.callback = self.hooks.active(self.inbox, timeout_seconds=TIMEOUT_SECONDS)
         self.hooks.receiver.answering = self._respond
         self.relay = self.hooks.relay()
 

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from restante.callbacks.relay import run_in_order
 from restante.egress.errors import FailureCause
 from restante_agent import Outage
 from restante_agent.webhook import Delivery
@@ -81,7 +82,7 @@ def test_run_that_fills_the_probes_candidates_does_not_hide_the_newest_event(
 def test_bad_event_is_recognized_by_the_rest_of_its_batch(endpoint: Endpoint) -> None:
     endpoint.publish(15)
     endpoint.run(MINUTE)
-    endpoint.relay.map_parallel = lambda send, batch: map(send, reversed(batch))  # It ends last.
+    endpoint.relay.start_tasks = lambda tasks: run_in_order(tasks[::-1])[::-1]  # It ends last.
     endpoint.handle = lambda number: 500 if number == 15 else 204
     endpoint.publish(4)
     endpoint.run(2 * HOUR)

@@ -10,8 +10,9 @@ from urllib.parse import urlsplit
 
 from blueprints.console.common.filters import age, full_stop, plural
 from restante.callbacks.attempts import DeliveryAttempt
+from restante.callbacks.challenge import CHALLENGE_TIMEOUT_SECONDS
 from restante.callbacks.health import WINDOW, Condition, Health
-from restante.callbacks.sending import DELIVERY_TIMEOUT_SECONDS
+from restante.callbacks.manual import TEST_TIMEOUT_SECONDS
 from restante.models.callbacks import Callback, DeliveryOutcome, NetworkCause
 
 _WORD = r"(?:[a-z]{1,15}[0-9]{0,2}|[0-9]{1,4})"
@@ -60,8 +61,8 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
     NetworkCause.TIMEOUT: CauseText(
         "Timed out",
         "timed out",
-        f"The endpoint stalled, or took more than {DELIVERY_TIMEOUT_SECONDS:.0f} seconds in total. "
-        "Respond first, and do slow work afterwards.",
+        "The endpoint stalled or was too slow. A delivery may take the callback's timeout_seconds, "
+        f"a test {TEST_TIMEOUT_SECONDS} seconds and a challenge {CHALLENGE_TIMEOUT_SECONDS:.0f}.",
     ),
     NetworkCause.PROTOCOL: CauseText(
         "Invalid response",
@@ -170,6 +171,8 @@ def describe_result(attempt: DeliveryAttempt) -> str:
     """Return an attempt's result, such as `HTTP 502 Bad Gateway` or `DNS lookup failed`."""
     if attempt.status is None:
         return CAUSES[attempt.cause].label
+    if attempt.outcome is DeliveryOutcome.RELEASED:
+        return "Released by the handler"
     try:
         return f"HTTP {attempt.status} {HTTPStatus(attempt.status).phrase}"
     except ValueError:
@@ -189,13 +192,17 @@ def explain_result(attempt: DeliveryAttempt) -> str:
     if 300 <= attempt.status < 400:
         return "Restante does not follow redirects. The agent must register the final URL."
     if attempt.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
-        return "Check that the endpoint uses the current secret, and that its clock is correct."
+        return (
+            "Check that the endpoint uses the current secret, that its clock is correct, and that "
+            "the callback has the headers that its gateway requires."
+        )
     return _EXPLANATIONS[attempt.outcome]
 
 
 _EXPLANATIONS = {
     DeliveryOutcome.DELIVERED: "The endpoint accepted the event, which completed it.",
     DeliveryOutcome.ACCEPTED: "The endpoint accepted the event, and must acknowledge it through the API.",
+    DeliveryOutcome.RELEASED: "The handler returned the event to the inbox, which used no attempt.",
     DeliveryOutcome.GONE: "This status tells Restante to suspend the callback.",
     DeliveryOutcome.REFUSED: "The endpoint is up but failed for this event, which used one of its attempts. "
     "After the last attempt, the event is quarantined.",
@@ -207,6 +214,11 @@ _EXPLANATIONS = {
 def callback_host(callback: Callback) -> str:
     """Return the host of the callback's URL, with the port unless it is 443."""
     return urlsplit(callback.url).netloc
+
+
+def callback_origin(callback: Callback) -> str:
+    """Return the scheme and the host of the callback's URL."""
+    return f"{urlsplit(callback.url).scheme}://{callback_host(callback)}"
 
 
 def masked_path(callback: Callback) -> str:

@@ -70,10 +70,7 @@ def build_lifecycle(health: Health, now: datetime) -> list[LifecycleStep]:
     """Return the steps that the callback has been through. The last one is its current condition."""
     callback, line = health.callback, describe_health(health, now)
     passed = [("Registered", callback.created_at)]
-    if (
-        callback.status is not CallbackStatus.CHALLENGE_FAILED
-        and callback.challenged_at is not None
-    ):
+    if callback.challenge_reason is None and callback.challenged_at is not None:
         passed.append(("Challenge passed", callback.challenged_at))
     if callback.approved_at is not None:
         passed.append(("Approved", callback.approved_at))
@@ -122,28 +119,35 @@ class ChallengeCheck:
 
 
 def iter_challenge_checks(health: Health, now: datetime) -> Iterator[ChallengeCheck]:
-    """Yield why the last challenge failed, if it did, and the findings of the last successful one."""
-    callback = health.callback
-    if health.challenge_cause is not None:
-        cause = CAUSES[health.challenge_cause]
-        yield ChallengeCheck("close", "Last challenge", cause.advice, strong=f"{cause.label}. ")
-    elif callback.challenge_reason is not None:
-        reason = CHALLENGE_FAILURES.get(callback.challenge_reason, callback.challenge_reason)
-        yield ChallengeCheck("close", "Last challenge", reason, strong="Failed. ")
-    result = callback.endpoint
+    """Yield the findings of the latest challenge."""
+    callback, result = health.callback, health.callback.endpoint
+    if callback.challenge_reason is not None:
+        yield _check_failure(health)
+        return
     if result is None:
         return
     proof = f"Valid HMAC response in {result.latency_ms:,}\N{NO-BREAK SPACE}ms"
     yield ChallengeCheck("check", "Secret", proof)
-    allowed = result.address is AddressClass.ALLOWED
-    yield ChallengeCheck(
-        "info" if allowed else "check", "IP address", _ADDRESS_LABELS[result.address]
-    )
+    if callback.url.startswith("http:"):
+        text = "This machine, without TLS. Only the local demo allows that."
+        yield ChallengeCheck("info", "IP address", text)
+    else:
+        icon = "info" if result.address is AddressClass.ALLOWED else "check"
+        yield ChallengeCheck(icon, "IP address", _ADDRESS_LABELS[result.address])
     if result.certificate_names:
         yield ChallengeCheck("check", "Certificate", names=result.certificate_names[:6])
     if result.certificate_expires_at is not None:
         yield _check_expiry(result.certificate_expires_at, now)
     yield ChallengeCheck("check", "Response", "HTTP 200, no redirect")
+
+
+def _check_failure(health: Health) -> ChallengeCheck:
+    if health.challenge_cause is not None:
+        cause = CAUSES[health.challenge_cause]
+        return ChallengeCheck("close", "Last challenge", cause.advice, strong=f"{cause.label}. ")
+    reason = health.callback.challenge_reason or ""
+    text = health.callback.challenge_detail or CHALLENGE_FAILURES.get(reason, reason)
+    return ChallengeCheck("close", "Last challenge", text, strong="Failed. ")
 
 
 def _check_expiry(ends_at: datetime, now: datetime) -> ChallengeCheck:

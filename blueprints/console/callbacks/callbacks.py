@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 from werkzeug import Response
 
 from blueprints.console.callbacks import callback_status
+from blueprints.console.callbacks.commands import build_commands, build_demo_commands
 from blueprints.console.common import current_user, forms, permission_required, render_form
 from blueprints.console.common.filters import duration
 from blueprints.console.common.lookups import load_names
@@ -77,6 +78,7 @@ def index(session: Session) -> ResponseReturnValue:
         page_token=page.next_token,
         selected_status=selected,
         statuses=FILTERS,
+        commands=build_demo_commands() or build_commands(),
     )
 
 
@@ -321,9 +323,13 @@ def _describe_failure(error: errors.RestanteError) -> str:
             return (
                 f"Reason: {forms.field_errors(error)['reason'].rstrip('.')}. Nothing was changed."
             )
+        case errors.ChallengeFailed() if "callback_id" not in error.members:
+            return (
+                "The callback's host no longer resolves to an address that this server may call. "
+                "Check its DNS records, and try again. Nothing was changed."
+            )
         case errors.ChallengeFailed():
-            reason = str(error.members.get("reason", ""))
-            return f"The challenge failed. {callback_status.CHALLENGE_FAILURES.get(reason, reason)}"
+            return "The challenge failed. The cause is under Challenge result."
         case errors.CallbackRefused():
             return (
                 "This server no longer allows requests to the callback's URL. Nothing was changed."

@@ -9,6 +9,7 @@ from flask import Blueprint, redirect, request, url_for
 from sqlalchemy.orm import Session
 from werkzeug import Response
 
+from blueprints.console.callbacks.commands import load_agent_commands
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.forms import FormError, check_reason, paging, read_reason
 from blueprints.console.common.history_charts import load_charts
@@ -144,7 +145,11 @@ def callbacks(session: Session, agent_id: str) -> Response:
         session, current_user.admin, limit=MAX_CALLBACKS_SHOWN, agent_id=inbox.agent.id
     )
     return render_agent_page(
-        session, inbox, "callbacks", listed=load_health(session, current_user.admin, page.items)
+        session,
+        inbox,
+        "callbacks",
+        listed=load_health(session, current_user.admin, page.items),
+        commands=None if page.items else load_agent_commands(session, inbox.agent.id),
     )
 
 

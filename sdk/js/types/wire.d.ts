@@ -142,7 +142,7 @@ export interface Backoff {
   maxSeconds: number;
 }
 
-/** A callback. Its secret is never returned. */
+/** A callback. Its secret and the values of its headers are never returned. */
 export interface Callback {
   callback_id: string;
   agent_id: string;
@@ -154,6 +154,10 @@ export interface Callback {
   projects: string[] | null;
   /** The maximum number of deliveries in progress at once. */
   max_in_flight: number;
+  /** How long the endpoint may work on one delivery. */
+  timeout_seconds: number;
+  /** The names of the headers for the gateway. */
+  header_names: string[];
   /** Only an `active` callback receives deliveries. */
   status: "challenge_failed" | "pending_approval" | "active" | "suspended" | "rejected";
   /** The reason that an administrator or the server gave for the status. */

@@ -67,6 +67,7 @@ class Hooks:
         projects: Iterable[str] | None = None,
         url: str = URL,
         max_in_flight: int = DEFAULT_IN_FLIGHT,
+        **settings: Any,
     ) -> Callback:
         """Create a callback that has passed its challenge and is approved."""
         answering, self.receiver.answering = self.receiver.answering, right()
@@ -75,6 +76,7 @@ class Hooks:
             mode,
             None if projects is None else tuple(projects),
             max_in_flight,
+            **settings,
         )
         agent = inbox if isinstance(inbox, Principal) else inbox.agent
         made, _ = self.challenger.register(agent, wanted, secret=SECRET, audit=IN_PROCESS)

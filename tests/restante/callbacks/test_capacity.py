@@ -33,9 +33,9 @@ def test_degraded_receivers_use_only_their_own_slots() -> None:
 
 
 def test_a_tenant_fills_no_more_than_its_share() -> None:
-    taken, full = Capacity().choose(wants(b"loud", 100))
-    assert (len(taken), len(full)) == (MAX_TENANT_LEASES, 100 - MAX_TENANT_LEASES)
-    again, _ = Capacity.from_running(taken).choose(wants(b"loud", 100) + wants(b"quiet", 2))
+    taken, full = Capacity().choose(wants(b"loud", 200))
+    assert (len(taken), len(full)) == (MAX_TENANT_LEASES, 200 - MAX_TENANT_LEASES)
+    again, _ = Capacity.from_running(taken).choose(wants(b"loud", 200) + wants(b"quiet", 2))
     assert again == wants(b"quiet", 2)
 
 
@@ -49,7 +49,15 @@ def test_tenants_holding_slots_are_served_later() -> None:
 
 
 def test_leases_are_limited_to_capacity() -> None:
-    many = [Want(b"t%d" % n) for n in range(200)]
+    many = [Want(b"t%d" % n) for n in range(300)]
     taken, full = Capacity().choose(many)
     assert (taken, full) == (many[:MAX_LEASES], [])
     assert Capacity.from_running(taken).choose(many) == ([], [])
+
+
+def test_degraded_receivers_leave_slots_for_their_tenants_healthy_ones() -> None:
+    hanging, _ = Capacity().choose(wants(b"one", 200, degraded=True))
+    later, _ = Capacity.from_running(hanging).choose(
+        wants(b"one", 200, degraded=True) + wants(b"one", 2)
+    )
+    assert later == wants(b"one", 2)

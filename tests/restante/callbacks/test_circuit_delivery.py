@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
 from typing import Any
 
 import orjson
@@ -10,8 +11,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.callbacks.callbacks import CallbackTransition
-from restante.callbacks.delivery import Delivery
-from restante.callbacks.relay import LeaseProgress
+from restante.callbacks.relay import run_in_order
 from restante.callbacks.scheduler import Capacity
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
@@ -45,14 +45,12 @@ def rounds(hooks: Hooks) -> list[int]:
     """Return the number of deliveries in each round of one pass."""
     seen: list[int] = []
 
-    def side_by_side(
-        work: Callable[[Delivery], LeaseProgress], parcels: Sequence[Delivery]
-    ) -> list[LeaseProgress]:
-        seen.append(len(parcels))
-        return [work(parcel) for parcel in parcels]
+    def count_and_run(tasks: Sequence[Callable[[], Any]]) -> list[Future[Any]]:
+        seen.append(len(tasks))
+        return run_in_order(tasks)
 
     relay = hooks.relay()
-    relay.map_parallel = side_by_side
+    relay.start_tasks = count_and_run
     hooks.pass_once(relay)
     return seen
 
@@ -258,12 +256,12 @@ def test_busy_database_is_retried_without_counting_a_failure(
     inbox.publish()
     callback = hooks.active(inbox)
     busy = Busy(
-        database, [False, *[True, False] * 3]
+        database, [False, *[True, False] * 4]
     )  # the lease, then each step on its second try
     relay = hooks.relay(busy)
     relay.sleep = lambda _: None
     assert hooks.pass_once(relay) == 1
-    assert busy.tried == 7
+    assert busy.tried == 9
     assert hooks.attempts(callback) == [("delivered", 200)]
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import orjson
 import pytest
 
-from restante_server.jobs.callbacks import WebhookJob, deliver_in_parallel
+from restante_server.jobs.callbacks import WebhookJob, start_threads
 from testkit.factories import AgentInbox, make_tenant
 from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import Receiver, http
@@ -45,7 +45,7 @@ def hooks(database: TestDatabase) -> Hooks:
 @pytest.fixture
 def service(hooks: Hooks) -> Iterator[WebhookJob]:
     relay = hooks.relay()
-    relay.map_parallel = deliver_in_parallel
+    relay.start_tasks = start_threads
     service = WebhookJob(relay)
     service.pause_seconds = 0.05
     yield service
