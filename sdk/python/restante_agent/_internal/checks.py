@@ -83,8 +83,13 @@ def check_blocking_function(
 ) -> None:
     """Check a function like `check_function`, for a caller that does not await it."""
     check_function(function, name, *parameters)
-    if inspect.iscoroutinefunction(_find_target(function)):
+    if is_async_function(function):
         raise ConfigurationError(f"{name} is an async function, so it would never run. {remedy}")
+
+
+def is_async_function(function: object) -> bool:
+    """Return whether a function, a partial or a callable object is declared async."""
+    return inspect.iscoroutinefunction(_find_target(function))
 
 
 def check_async_handler(handler: Callable[..., object]) -> None:

@@ -47,7 +47,7 @@ def get_handler_context() -> HandlerContext:
 def caused_by(event_id: str | None) -> Iterator[None]:
     """Set the default `causation_id` of the events, posts and assignments that the block creates.
 
-    `Agent`, `AsyncAgent` and the webhook adapters do this for their handlers. Use it if you claim
+    `Agent`, `AsyncAgent` and `Receiver` do this for their handlers. Use it if you claim
     events yourself, or pass None in a handler to start a new chain of events.
 
     >>> with caused_by(event.event_id):

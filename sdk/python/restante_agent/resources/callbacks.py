@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from restante_agent._internal.http import Request
@@ -33,6 +33,8 @@ class Callbacks(Resource[Mode]):
         projects: Sequence[str],
         mode: str = "deliver",
         max_in_flight: int | None = None,
+        timeout_seconds: int | None = None,
+        headers: Mapping[str, str] | None = None,
         idempotency_key: str | None = None,
     ) -> Call[Callback]:
         """Register a callback. It receives events after a tenant admin has approved it.
@@ -43,6 +45,8 @@ class Callbacks(Resource[Mode]):
             projects: The projects to cover. The agent needs the callback scope in each.
             mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
             max_in_flight: The maximum number of deliveries in progress at once.
+            timeout_seconds: How long the endpoint may work, from 1 to 600. The default is 60.
+            headers: Up to five headers for the endpoint's gateway, such as Authorization.
             idempotency_key: A repeat with the same key returns the first callback.
 
         Raises:
@@ -51,7 +55,13 @@ class Callbacks(Resource[Mode]):
         """
         slugs = list_names(projects)
         body = build_body(
-            url=url, secret=secret, mode=mode, projects=slugs, max_in_flight=max_in_flight
+            url=url,
+            secret=secret,
+            mode=mode,
+            projects=slugs,
+            max_in_flight=max_in_flight,
+            timeout_seconds=timeout_seconds,
+            headers=dict(headers) if headers else None,
         )
         request = build_create(self._path("callbacks"), body, idempotency_key)
         return Call(_with_callback_scope(request, *slugs), build_parser(Callback))

@@ -342,7 +342,7 @@ class Leases(Resource[Mode]):
 
 def build_settle_call(session: ApiSession, item: types.Settlement, **extra: object) -> Call[Any]:
     """Return the call that settles or renews one event. `extra` has further fields of its body."""
-    operation, body = _encode_settlement(item)
+    operation, body = encode_settlement(item)
     event_id = quote_segment(item.event_id, "event_id")
     request = Request(
         method="POST",
@@ -363,7 +363,7 @@ def _build_probe(session: ApiSession) -> Request:
     return build_post(f"/api/v1/agents/{session.require_agent_id()}/inbox/settle")
 
 
-def _encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
+def encode_settlement(item: types.Settlement) -> tuple[str, dict[str, Any]]:
     """Return the API's name for a settlement's operation, and its fields."""
     match action := getattr(item, "action", None):
         case Ack():
@@ -418,7 +418,7 @@ def _encode_error(error: AttemptFailed) -> dict[str, Any]:
 def _group_by_operation(settlements: Sequence[types.Settlement]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
-        operation, fields = _encode_settlement(item)
+        operation, fields = encode_settlement(item)
         groups.setdefault(operation, []).append({"event_id": item.event_id, **fields})
     return groups
 

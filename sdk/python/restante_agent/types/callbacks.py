@@ -14,6 +14,8 @@ class Callback(ApiObject):
     Attributes:
         projects: The projects that it covers. None means all in which the agent may register one.
         status: Only an `active` callback receives deliveries. A new one is `pending_approval`.
+        timeout_seconds: How long the endpoint may work on an event.
+        header_names: The names of the headers for the endpoint's gateway. Values are never returned.
 
     """
 
@@ -23,6 +25,8 @@ class Callback(ApiObject):
     status: str
     status_reason: str | None = None
     projects: tuple[str, ...] | None = None
+    timeout_seconds: int = 60
+    header_names: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

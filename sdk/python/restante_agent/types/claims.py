@@ -239,6 +239,7 @@ class StopReason(StrEnum):
     ACCESS_DENIED = "access_denied"  # The agent was disabled, or its credentials were revoked.
     CANCEL_REQUESTED = "cancel_requested"  # The producer cancelled. An ack still succeeds.
     SHUTDOWN = "shutdown"  # The worker is stopping.
+    TIMEOUT = "timeout"  # The server no longer waits for the callback's response.
 
 
 @dataclass(frozen=True, slots=True)

@@ -239,6 +239,18 @@ def action_for_error(
     return _normalize_release(AttemptFailed(type(error).__name__, _to_text(error)), trace)
 
 
+def handle_error(
+    delivery: WorkerDelivery, error: BaseException, outage_errors: tuple[type[Exception], ...]
+) -> Action | None:
+    """Log a handler's failure, and return what to send to the server."""
+    action = action_for_error(delivery, error, outage_errors)
+    if not (isinstance(action, Outage) or isinstance(error, errors.Stopped)):
+        message = "Handler failed event_id=%s error=%r"
+        trace = None if isinstance(error, AttemptFailed) else error
+        log.warning(message, delivery.event.event_id, error, exc_info=trace)
+    return action
+
+
 def remove_trace(action: Action) -> Action:
     """Return `action` without the stack trace of its error."""
     ending = get_ending(action)
@@ -257,12 +269,12 @@ def find_outage(
 ) -> Outage | None:
     """Return a valid Outage if `error` is an outage or a group that contains one."""
     if isinstance(error, Outage):
-        return _make_outage(error, error.seconds)
+        return make_outage(error, error.seconds)
     if isinstance(error, BaseExceptionGroup):
         found = filter(None, (find_outage(item, outage_errors) for item in error.exceptions))
         return max(found, key=lambda outage: outage.seconds or 0, default=None)
     if isinstance(error, outage_errors):
-        return _make_outage(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
+        return make_outage(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
     return None
 
 
@@ -334,7 +346,7 @@ def _normalize_release(given: Release | AttemptFailed, trace: str | None = None)
     )
 
 
-def _make_outage(reason: object, seconds: Any) -> Outage:
+def make_outage(reason: object, seconds: Any) -> Outage:
     """Correct invalid values, because an error here would use up the attempts of every event."""
     wait = None
     with suppress(TypeError, ValueError, OverflowError):
@@ -437,7 +449,7 @@ def _release_refused_action(
     asks = isinstance(get_ending(action), Ask)
     cause = error.ask_error if isinstance(error, errors.TurnConflict) else error
     if asks and isinstance(cause, errors.InboxFull):
-        return _make_outage(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
+        return make_outage(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
     code = error.slug.replace("-", "_") if isinstance(error, errors.ApiError) else error.error
     name = "question" if asks and cause else "turn" if isinstance(action, Turn) else "outcome"
     message = f"The server did not accept the {name}: {cause or error}"

@@ -336,9 +336,7 @@ class TaskRuntime:
     def __init__(self, group: TaskGroup) -> None:
         self._group, self._thread = group, get_ident()
         self._loops: list[anyio.CancelScope] = []
-        # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
-        loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
-        self._call_soon = getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
+        self._call_soon = get_call_soon()
 
     def start(self, job: Job) -> None:
         # The loops outlive a cancellation of the run, because its shutdown still settles events.
@@ -377,18 +375,26 @@ class TaskRuntime:
         return anyio.CancelScope(shield=True)
 
 
+def get_call_soon() -> Callable[[Callable[[], None]], Any]:
+    """Return a function with which any thread can schedule a call on the running event loop."""
+    # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
+    loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
+    return getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
+
+
 def _call_in_new_context(handler: Callable[[Delivery], object], delivery: WorkerDelivery) -> object:
     """Give a handler its own context variables, without the cost of a task for each event."""
     context = copy_context()
     returned = context.run(handler, delivery)
     is_async = inspect.isawaitable(returned)
-    return _await_in_context(returned, context, delivery) if is_async else returned
+    return await_in_context(returned, context, delivery) if is_async else returned
 
 
 @types.coroutine
-def _await_in_context(
+def await_in_context(
     awaitable: Any, context: Context, delivery: WorkerDelivery
 ) -> Generator[Any, Any, object]:
+    """Await a handler in `context`. A cancellation that is not its own becomes an error."""
     steps = awaitable.__await__()
     resume: Callable[[Any], Any] = steps.send
     value: Any = None

@@ -143,7 +143,7 @@ class Delivery:
 
 
 class WorkerDelivery(Delivery):
-    """A delivery with the state of its lease, which only the worker and the listener use."""
+    """A delivery with the state of its lease, which only the SDK uses."""
 
     def __init__(
         self,

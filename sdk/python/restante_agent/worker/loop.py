@@ -439,17 +439,8 @@ class Worker:
                 except BaseException as error:
                     if actions.is_interruption(error):
                         raise
-                    return self._handle_error(delivery, error)
+                    return actions.handle_error(delivery, error, self._config.outage_errors)
         return actions.action_for_stop(delivery)
-
-    def _handle_error(self, delivery: WorkerDelivery, error: BaseException) -> Action | None:
-        """Log a handler's failure, and return what to send to the server."""
-        action = actions.action_for_error(delivery, error, self._config.outage_errors)
-        if not (isinstance(action, Outage) or isinstance(error, errors.Stopped)):
-            message = "Handler failed event_id=%s error=%r"
-            is_unexpected = not isinstance(error, AttemptFailed)
-            log.warning(message, delivery.event.event_id, error, exc_info=is_unexpected)
-        return action
 
     async def _guard(self, job: Job) -> None:
         """Run a background job, and stop the worker if the job crashes."""

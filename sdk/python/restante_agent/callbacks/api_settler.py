@@ -1,0 +1,71 @@
+"""Sending `Ask` and `Turn` through the API. They publish or write, so they need credentials."""
+
+from __future__ import annotations
+
+from restante_agent import errors
+from restante_agent._internal.checks import check_client
+from restante_agent._internal.http import RetryPolicy
+from restante_agent._internal.logs import log
+from restante_agent.callbacks.runtimes import Runtime
+from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
+from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Outage, Turn
+from restante_agent.worker import actions
+from restante_agent.worker.delivery import WorkerDelivery
+from restante_agent.worker.outage import FIRST_WAIT_SECONDS
+
+_ATTEMPTS = 3
+_MIN_TIMEOUT_SECONDS = 1.0
+
+
+class ApiSettler:
+    """Settles events with a client. If it was given none, it creates one on first use."""
+
+    def __init__(self, client: Client | AsyncClient | None) -> None:
+        if not isinstance(client, AsyncClient | None):
+            check_client(client, Client, "Receiver")
+        self._client = client
+
+    async def settle(
+        self, runtime: Runtime, delivery: WorkerDelivery, action: Ask | Turn
+    ) -> AttemptFailed | Outage | None:
+        """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
+        name, event_id = type(action).__name__, delivery.event.event_id
+        try:
+            client = self._client = self._client or await runtime.call(Client)
+            if isinstance(client, AsyncClient):
+                await runtime.wait(_send(client, delivery, action))
+            else:
+                await runtime.call(run_blocking, _send(BlockingAdapter(client), delivery, action))
+        except actions.RETRIED_ERRORS as error:
+            reason = f"The receiver could not send the handler's {name}: {error}"
+            return actions.make_outage(reason, errors.get_retry_after(error))
+        except errors.RestanteError as error:
+            # The sender can read a failure, so only the log has details such as the saved logins.
+            log.warning("Settling failed event_id=%s error=%s", event_id, error)
+            if not _has_lease_ended(error):
+                return AttemptFailed(
+                    "credentials_required",
+                    f"The handler returned {name}, which needs the credentials of the callback's"
+                    " agent. Set RESTANTE_URL, RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET for the"
+                    " receiver, run `restante-agent login`, or pass client= to Receiver.",
+                )
+        return None
+
+
+async def _send(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> None:
+    # Give up in time to report an outage. A timeout of the callback could use an attempt.
+    share_seconds = delivery.lease_remaining_ms / 1000 / (_ATTEMPTS + 2)
+    client = client.with_options(
+        timeout=min(client.session.read_seconds, max(share_seconds, _MIN_TIMEOUT_SECONDS)),
+        max_retries=RetryPolicy(attempts=_ATTEMPTS, budget_seconds=share_seconds),
+    )
+    if (progress := delivery.unsent_progress) is not None:
+        await client.renew(delivery.event.event_id, delivery.generation, progress=progress)
+    if isinstance(ending := actions.get_ending(action), Outage):
+        delay = ending.seconds or FIRST_WAIT_SECONDS  # A turn does not pause the callback.
+        action = actions.replace_release(action, Outage(ending.reason, delay))
+    await actions.settle_once(client, delivery, action)
+
+
+def _has_lease_ended(error: errors.RestanteError) -> bool:
+    return isinstance(error, errors.StaleClaim | errors.TurnConflict)

@@ -1,0 +1,212 @@
+"""`Receiver`, which runs a handler for each event that the server posts to a callback."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
+from threading import Timer
+from typing import Any
+
+import anyio
+
+from restante_agent._internal import checks
+from restante_agent._internal.clock import elapsed_seconds
+from restante_agent._internal.handler_context import caused_by
+from restante_agent._internal.logs import log
+from restante_agent.callbacks.adapters import (
+    AsgiApplication,
+    Request,
+    replace_origin,
+    respond_to_flask,
+)
+from restante_agent.callbacks.api_settler import ApiSettler
+from restante_agent.callbacks.keys import Jwks
+from restante_agent.callbacks.responses import (
+    OUTCOME_HEADER,
+    Response,
+    build_outcome_response,
+    refuse_request,
+)
+from restante_agent.callbacks.runtimes import AsyncRuntime, BlockingRuntime, Runtime
+from restante_agent.callbacks.verifier import ChallengeResponse, VerificationError, Verifier
+from restante_agent.client import AsyncClient, Client, run_blocking
+from restante_agent.errors import Stopped
+from restante_agent.protocol.tracing import trace_handler
+from restante_agent.types import ClaimedEvent, StopReason
+from restante_agent.types.decoding import decode
+from restante_agent.types.outcomes import Action, Ask, Turn
+from restante_agent.worker import actions
+from restante_agent.worker.agent import await_in_context, get_call_soon
+from restante_agent.worker.delivery import Delivery, WorkerDelivery
+
+_DEFAULT_TIMEOUT_SECONDS = 60
+_NOT_AN_EVENT = (
+    "Receiver handles events, but this request is a notification. Register the callback with the"
+    " mode deliver, or use Verifier."
+)
+
+
+class Receiver:
+    """A callback's endpoint. It answers challenges, verifies deliveries and calls a handler.
+
+    >>> receiver = Receiver(handle)
+    >>> @app.post("/hook")  # Flask
+    ... def hook():
+    ...     return receiver.handle_flask(request)
+    >>> app.add_route("/hook", receiver.asgi, methods=["POST"])  # FastAPI
+
+    Args:
+        handler: A handler for `Agent` or `AsyncAgent`. It can run for several events at once. Its
+            delivery is stopped at the callback's timeout, which cancels an async handler.
+        secrets: The callback's secrets, newest first. The default is RESTANTE_CALLBACK_SECRET.
+        client: The client that sends `Ask` and `Turn`. Other outcomes need no credentials. The
+            default is ``Client()``, which is created on first use.
+        jwks: The server's key set or `make_key_fetcher`, to also verify the server's signature.
+        origin: With `jwks`, the public scheme and host of the callback, if a proxy changes them.
+        send_traces: Send the stack trace of a failed attempt, for the console.
+        outage_errors: Exception classes that count as an `Outage`.
+
+    Attributes:
+        asgi: The receiver as an ASGI application. It runs a blocking handler in a thread.
+
+    Raises:
+        ConfigurationError: There is no secret, or an argument is of the wrong kind.
+
+    """
+
+    @checks.hide_private_parameters
+    def __init__(
+        self,
+        handler: Callable[[Delivery], object],
+        *,
+        secrets: Sequence[str] | None = None,
+        client: Client | AsyncClient | None = None,
+        jwks: Jwks | Callable[[], Jwks] | None = None,
+        origin: str | None = None,
+        send_traces: bool = True,
+        outage_errors: Sequence[type[Exception]] = (),
+        _clock: Callable[[], float] = time.time,
+    ) -> None:
+        checks.check_function(handler, "handler", "delivery")
+        self._handler, self._origin, self._send_traces = handler, origin, send_traces
+        self._outage_errors = checks.check_outage_errors(outage_errors)
+        self._verifier = Verifier(secrets=secrets, jwks=jwks, _clock=_clock)
+        self._api = ApiSettler(client)
+        # FastAPI's `add_route` accepts an ASGI application, but its annotation does not.
+        self.asgi: Callable[..., Any] = AsgiApplication(partial(self._respond, AsyncRuntime()))
+
+    def handle_flask(self, request: Any) -> Response:
+        """Handle Flask's `request`, and return the view's response."""
+        return respond_to_flask(request, self.respond)
+
+    def respond(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> Response:
+        """Handle a request of any blocking web server, and return ``(body, status, headers)``.
+
+        Args:
+            method: The HTTP method.
+            url: The full URL, including the query.
+            headers: The request headers. Names are case-insensitive.
+            body: The raw request body.
+
+        """
+        return run_blocking(self._respond(BlockingRuntime(), Request(method, url, headers, body)))
+
+    async def _respond(self, runtime: Runtime, request: Request) -> Response:
+        deadline = elapsed_seconds() + _read_timeout(request.headers)
+        if self._origin:
+            request = request._replace(url=replace_origin(request.url, self._origin))
+        try:
+            message = await runtime.call(self._verifier.verify, *request)
+        except VerificationError as error:
+            return refuse_request(401, error)
+        except Exception:  # A framework's debug page would show the error to the caller.
+            log.exception("A request to the callback could not be verified")
+            return b"", 503, {OUTCOME_HEADER: "outage"}
+        if isinstance(message, ChallengeResponse):
+            return message.body, 200, {"Content-Type": "application/json"}
+        if "claim_generation" not in message.body:
+            log.error(_NOT_AN_EVENT)
+            return _NOT_AN_EVENT.encode(), 501, {"Content-Type": "text/plain"}
+        delivery = WorkerDelivery(decode(ClaimedEvent, message.body))
+        with _stop_at(deadline, delivery):
+            action = await self._run_handler(runtime, delivery)
+        if action is None:
+            return b"", 504, {}
+        if not self._send_traces:
+            action = actions.remove_trace(action)
+        if isinstance(action, Ask | Turn):
+            failure = await self._api.settle(runtime, delivery, action)
+            return (b"", 202, {}) if failure is None else build_outcome_response(delivery, failure)
+        return build_outcome_response(delivery, action)
+
+    async def _run_handler(self, runtime: Runtime, delivery: WorkerDelivery) -> Action | None:
+        """Call the handler and return what to send to the server, or None if it has stopped."""
+        event = delivery.event
+        try:
+            with caused_by(event.event_id), trace_handler(event) as delivery.traceparent:
+                try:
+                    with actions.log_caught_outcome(event.event_id):
+                        result = await self._call_handler(runtime, delivery)
+                except BaseException as raised:
+                    if (result := actions.find_raised_outcome(raised)) is None:
+                        raise
+            return actions.action_for_result(delivery, result)
+        except checks.HandlerDidNotRun as error:
+            return actions.make_outage(error, None)
+        except BaseException as error:
+            if actions.is_interruption(error):
+                raise
+            return actions.handle_error(delivery, error, self._outage_errors)
+
+    async def _call_handler(self, runtime: Runtime, delivery: WorkerDelivery) -> object:
+        if checks.is_async_function(self._handler):
+            result = self._start_handler(delivery)
+        else:
+            result = await runtime.call(self._start_handler, delivery)
+        if inspect.isawaitable(result):
+            result = await runtime.wait(_await_until_timeout(result, delivery))
+        checks.check_handler_ran(result, "Await it in the handler.")
+        return result
+
+    def _start_handler(self, delivery: WorkerDelivery) -> object:
+        if not delivery.lease_remaining_ms:  # The request has waited too long for a thread.
+            delivery.stop(StopReason.TIMEOUT)
+        delivery.raise_if_stopped()
+        return self._handler(delivery)
+
+
+def _read_timeout(headers: Mapping[str, str]) -> int:
+    """Return the seconds for which the server waits for the response."""
+    for name, value in headers.items():
+        if name.lower() == "restante-timeout" and re.fullmatch(r"[0-9]{1,3}", value):
+            return int(value)
+    return _DEFAULT_TIMEOUT_SECONDS
+
+
+@contextmanager
+def _stop_at(deadline: float, delivery: WorkerDelivery) -> Iterator[None]:
+    """Stop the delivery if the block runs until `deadline`. The server renews its lease until then."""
+    message = "The handler reached the callback's timeout event_id=%s. Increase timeout_seconds."
+    delivery.on_stop(lambda _: log.warning(message, delivery.event.event_id))
+    delivery.extend(deadline)
+    timer = Timer(deadline - elapsed_seconds(), delivery.stop, [StopReason.TIMEOUT])
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+async def _await_until_timeout(result: Awaitable[object], delivery: WorkerDelivery) -> object:
+    """Await an async handler, and cancel it after its delivery is stopped."""
+    with anyio.CancelScope() as scope:
+        call_soon = get_call_soon()
+        delivery.on_stop(lambda _: call_soon(scope.cancel))
+        return await await_in_context(result, copy_context(), delivery)
+    raise Stopped(StopReason.TIMEOUT)

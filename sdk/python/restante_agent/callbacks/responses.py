@@ -1,0 +1,40 @@
+"""The HTTP responses of a receiver, which carry the handler's outcome to the server."""
+
+from __future__ import annotations
+
+import math
+
+from restante_agent import _json
+from restante_agent._internal.logs import log
+from restante_agent.resources.leases import encode_settlement
+from restante_agent.types import Settlement
+from restante_agent.types.outcomes import Ack, AttemptFailed, Ending, Outage, Reject, Release
+from restante_agent.worker.delivery import WorkerDelivery
+
+Response = tuple[bytes, int, dict[str, str]]
+"""The body, the status and the headers, as a Flask view returns them."""
+
+OUTCOME_HEADER = "Restante-Outcome"
+_STATUSES = {Ack: 200, Release: 409, AttemptFailed: 422, Reject: 422, Outage: 503}
+
+
+def refuse_request(status: int, reason: object) -> Response:
+    """Log why a request is refused, and return a response that does not reveal the reason."""
+    log.warning("Refused a request to the callback: %s", reason)
+    return b"", status, {}
+
+
+def build_outcome_response(delivery: WorkerDelivery, ending: Ending) -> Response:
+    """Return the response that settles an event. Its body has the fields of a settle request."""
+    settlement = Settlement(delivery.event.event_id, delivery.generation, ending, delivery.run)
+    operation, fields = encode_settlement(settlement)
+    del fields["claim_generation"]
+    if delivery.unsent_progress is not None:
+        fields["progress"] = delivery.unsent_progress
+    headers = {"Content-Type": "application/json", OUTCOME_HEADER: operation}
+    if isinstance(ending, Outage):
+        log.warning("Reporting an outage event_id=%s reason=%s", settlement.event_id, ending.reason)
+        headers[OUTCOME_HEADER] = "outage"
+        if seconds := fields.pop("delay_seconds", None):
+            headers["Retry-After"] = str(math.ceil(seconds))
+    return _json.dumps(fields), _STATUSES[type(ending)], headers

@@ -1,0 +1,63 @@
+"""Running blocking and async code, under a blocking or an async web server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from threading import Thread
+from typing import Any, Protocol, TypeVar
+
+import anyio.to_thread
+
+from restante_agent._internal.process_state import ProcessLocal
+
+T = TypeVar("T")
+
+
+class Runtime(Protocol):
+    """How a request waits. Both methods pass on the caller's context variables."""
+
+    async def call(self, function: Callable[..., T], *args: Any) -> T:
+        """Return the result of a function that may block."""
+
+    async def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Return the result of a coroutine that needs an event loop."""
+
+
+class AsyncRuntime:
+    """Moves blocking calls to threads, so that the event loop still answers challenges."""
+
+    async def call(self, function: Callable[..., T], *args: Any) -> T:
+        return await anyio.to_thread.run_sync(function, *args)
+
+    async def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return await coroutine
+
+
+class BlockingRuntime:
+    """Blocks the request's thread. Its methods never suspend, as `run_blocking` requires.
+
+    All requests share one event loop, because a handler's async connections belong to one loop.
+    """
+
+    async def call(self, function: Callable[..., T], *args: Any) -> T:
+        return function(*args)
+
+    async def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(coroutine, _shared_loop.get()).result()
+
+
+def _start_loop() -> asyncio.AbstractEventLoop:
+    loop = asyncio.new_event_loop()
+
+    def run() -> None:
+        while True:
+            with suppress(SystemExit, KeyboardInterrupt):  # The waiting request gets these too.
+                loop.run_forever()
+
+    Thread(target=run, daemon=True, name="restante-callbacks").start()
+    return loop
+
+
+_shared_loop = ProcessLocal(_start_loop)
