@@ -28,13 +28,14 @@ def free_port() -> int:
     """Return a random free port that was not returned recently.
 
     Each worker has its own range, so it cannot take the port of another worker's stopped server.
+    The next port is free too, for a demo's callback receiver.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     draw = random.SystemRandom()
     for _ in range(1000):
-        port = draw.randrange(LOWEST + worker, HIGHEST, workers)
-        if port not in _recent and is_free(port):
+        port = draw.randrange(LOWEST + 2 * worker, HIGHEST, 2 * workers)
+        if port not in _recent and is_free(port) and is_free(port + 1):
             _recent.append(port)
             return port
     raise RuntimeError(f"no free port between {LOWEST} and {HIGHEST}")

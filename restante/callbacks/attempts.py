@@ -168,7 +168,7 @@ def _settle(session: Session, delivery: Delivery, result: DeliveryResult) -> boo
             session, delivery, _build_settlement(delivery.event_id, delivery, result)
         )
     except ValidationFailed as error:  # The requested delay is too long.
-        failure = describe_invalid_outcome(error.detail)
+        failure = describe_invalid_outcome(f"delay_seconds {error.members['errors'][0]['detail']}")
         return _try_settle(session, delivery, Release(*claim, error=failure))
 
 

@@ -116,7 +116,7 @@ class CallbackSecrets:
 
     def set_headers(self, hook: Callback, headers: Mapping[str, str]) -> None:
         """Replace the gateway headers of a new or locked callback."""
-        hook.header_names, hook.headers_encrypted = tuple(headers), None
+        hook.header_names, hook.headers_encrypted = tuple(sorted(headers)), None
         if headers:
             hook.headers_encrypted = self._encryptor.encrypt(orjson.dumps(headers), hook.public_id)
 

@@ -1,52 +1,88 @@
-"""Follow docs/how-to/deliver-events-to-a-webhook.md, which needs a server with extra settings."""
+"""Follow docs/how-to/deliver-events-to-a-webhook.md, which has a step in the console."""
 
 from __future__ import annotations
 
-import shlex
+import html
+import re
+import runpy
 import subprocess
-from dataclasses import replace
-from functools import partial
 from pathlib import Path
+from urllib.parse import urlsplit
 
+import httpx
 import pytest
 
-from testkit.ports import free_port
-from testkit.unavailable import run, skip_if_unavailable
-from tests.docs.checkout import follow, serve_demo
-from tests.docs.pages import ROOT, Block, blocks
+from restante.callbacks.secrets import compute_challenge_response
+from testkit.processes import Process
+from testkit.waiting import wait_until
+from tests.blueprints.support.callbacks import SECRET
+from tests.docs.checkout import Checkout, serve_demo
+from tests.docs.pages import ROOT, blocks
+from tests.docs.transcripts import pattern
 
-PAGE = ROOT / "docs/how-to/deliver-events-to-a-webhook.md"
-THIS_TEST = "tests/docs/test_webhooks_page.py"
-
-
-def load_steps(port: int) -> list[Block]:
-    """Return the walkthrough's blocks, without their exemption and with the endpoint on `port`."""
-    return [
-        replace(
-            block,
-            text=block.text.replace("8443", str(port)),
-            options={name: value for name, value in block.options.items() if name != "tested-by"},
-        )
-        for block in blocks(PAGE)
-        if block.options.get("tested-by", THIS_TEST) == THIS_TEST
-    ]
+START, REGISTER, PUBLISH, RECEIVED, RECEIVER = (
+    block.text
+    for block in blocks(ROOT / "docs/how-to/deliver-events-to-a-webhook.md")
+    if block.options.get("tested-by") == "tests/docs/test_webhooks_page.py"
+)
 
 
-@pytest.mark.timeout(400)
-def test_documented_endpoint_receives_a_published_event(tmp_path: Path) -> None:
-    skip_if_unavailable(partial(run, ["jq", "--version"], failing="The page needs jq"))
-    port = free_port()
-    create_secrets, start_server, save_endpoint, start_endpoint, *steps, received = load_steps(port)
-
-    subprocess.run(["bash", "-ec", create_secrets.text], cwd=tmp_path, check=True, timeout=60)
-    assert (tmp_path / "instance/webhook").stat().st_mode & 0o077 == 0
-
-    assert start_server.text.endswith(" make serve")
-    assignments = shlex.split(start_server.text.replace("$PWD", str(tmp_path)))[:-2]
-    settings = dict(assignment.split("=", 1) for assignment in assignments)
-    wait_for_endpoint = Block(
-        "", "sh", f"until curl -sk https://localhost:{port}; do sleep 0.2; done"
+def run(checkout: Checkout, command: str) -> str:
+    return subprocess.check_output(
+        ["bash", "-c", command],
+        cwd=checkout.folder,
+        env=checkout.environment,
+        text=True,
+        timeout=60,
     )
-    with serve_demo(tmp_path, settings) as checkout:
-        # `follow` expects a background command's output directly after the command.
-        follow(checkout, [save_endpoint, start_endpoint, received, wait_for_endpoint, *steps])
+
+
+def submit(browser: httpx.Client, page_url: str, action: str = "") -> None:
+    """Open a page, and post its form without filling in any field."""
+    csrf = re.findall(r'name="csrf" value="(.*?)"', browser.get(page_url).text)[0]
+    browser.post(page_url + action, data={"csrf": csrf}).raise_for_status()
+
+
+def remove_folders(command: str) -> str:
+    return re.sub(r"(?<= )[^ :]*/", "", command).replace(".py ", " ")
+
+
+def test_first_callback_takes_three_commands_and_one_click(tmp_path: Path) -> None:
+    with (
+        serve_demo(tmp_path) as checkout,
+        httpx.Client(
+            headers={"Origin": checkout.url}, follow_redirects=True, timeout=60
+        ) as browser,
+    ):
+        port = (urlsplit(checkout.url).port or 0) + 1
+        start, register = (command.replace("8001", str(port)) for command in (START, REGISTER))
+        submit(browser, re.findall(r"http\S+/sign-in/\S+", (tmp_path / "serve.log").read_text())[0])
+        shown = re.findall(
+            r"data-copy-text>(.*?)</pre>", browser.get(f"{checkout.url}/callbacks").text
+        )
+        assert [remove_folders(html.unescape(command)) for command in shown] == [
+            remove_folders(command) for command in (start, register, PUBLISH)
+        ]
+        receiver = Process(
+            ["bash", "-c", start],
+            log=tmp_path / "receiver.log",
+            env=checkout.environment,
+            cwd=tmp_path,
+        )
+        try:
+            wait_until(lambda: "Running on" in receiver.tail(), "the receiver to start")
+            submit(browser, run(checkout, register).split()[-1], "/approve")
+            run(checkout, PUBLISH)
+            wait_until(lambda: re.search(pattern(RECEIVED), receiver.tail()), "the event")
+        finally:
+            receiver.kill_group()
+
+
+def test_documented_receiver_answers_a_challenge(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RESTANTE_CALLBACK_SECRET", SECRET)
+    (file := tmp_path / "receiver.py").write_text(RECEIVER)
+    client = runpy.run_path(str(file))["app"].test_client()
+    response = client.post("/hook", json={"type": "callback_challenge", "challenge": "abc"})
+    assert response.json == {"challenge_response": compute_challenge_response(SECRET, "abc")}

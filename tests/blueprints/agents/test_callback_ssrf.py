@@ -35,10 +35,15 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
     if any(response.get("status", 200) != 200 for response in case.get("responses", ())):
         receiver.answering = lambda _: answer_of(case)
     own = OwnHosts(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
-    call_out_to(
-        world, receiver, answers=answers, error=case.get("dns_error"), policy=Policy(own=own)
-    )
-    body = {"url": case["url"], "secret": SECRET, "mode": "notify"}
+    # Neither the demo's exception nor a gateway header may change a verdict.
+    policy = Policy(own=own, demo_port=8001, sample_port=41_234)
+    call_out_to(world, receiver, answers=answers, error=case.get("dns_error"), policy=policy)
+    body = {
+        "url": case["url"],
+        "secret": SECRET,
+        "mode": "notify",
+        "headers": {"Authorization": "Bearer token"},
+    }
     resp = agent.post("A/callbacks", body)
     callback_id = resp.json.get("callback_id")
     rounds = len(answers) - 1 if op.endswith("deliver") else 0
@@ -50,7 +55,8 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
     if resp.status_code == 422:
         slug = resp.json["type"].rpartition("/")[2]
         assert slug in ("callback-refused", "challenge-failed"), (case["id"], resp.text)
-        assert not [a for one in answers for a in one if a in resp.text and a not in case["url"]]
+        text = resp.text.replace("the demo allows http://127.0.0.1:8001", "")
+        assert not [a for one in answers for a in one if a in text and a not in case["url"]]
     if callback_id is not None:
         assert agent.call("DELETE", f"A/callbacks/{callback_id}").status_code == 200
     world.state.database.run(lambda s: s.execute(delete(CallbackChallenge)))

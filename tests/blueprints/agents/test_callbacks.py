@@ -103,7 +103,7 @@ def test_network_failures_have_identical_response_and_timing(
         "title": "Callback challenge failed",
         "status": 422,
         "detail": "The server could not reach the callback endpoint. Check its DNS records, TLS "
-        "certificate and firewall. Then retry the challenge.",
+        "certificate and firewall. Then register the callback again.",
         "reason": "unreachable",
     }
     assert current.waited == [5.5]
@@ -176,7 +176,7 @@ def test_host_gets_ten_challenges_per_hour_across_tenants(
     full = register(rival, url="https://HOOKS.example.com:8443/another")
     assert problem(full) == (429, "rate-limited")
     assert 3500 <= int(full.headers["Retry-After"]) <= 3602
-    assert len(rival.get("A/callbacks").json["callbacks"]) == 5
+    assert len(rival.get("A/callbacks").json["callbacks"]) == 1  # The refusal replaced nothing.
     callback_id = callback_agent.get("A/callbacks").json["callbacks"][0]["callback_id"]
     assert problem(callback_agent.post(f"A/callbacks/{callback_id}/challenge"))[0] == 429
     assert len(fake_receiver.receiver.requests) == 10

@@ -126,10 +126,12 @@ def call_out_to(
     return outside
 
 
-def register(agent: Caller, **overrides: Any) -> Any:
+def register(agent: Caller, gateway_headers: Any = None, **overrides: Any) -> Any:
     """Register a callback and return the response."""
     headers = overrides.pop("headers", {})
     body = {"url": URL, "secret": SECRET, "mode": "deliver", **overrides}
+    if gateway_headers is not None:
+        body["headers"] = gateway_headers
     return agent.post("A/callbacks", body, headers=headers)
 
 

@@ -287,3 +287,15 @@ def test_stalled_lease_is_abandoned_and_its_events_released(
     pass_time(database, 2)
     assert hooks.pass_once() == 1
     service.stop()
+
+
+def test_slow_responses_do_not_double_the_concurrency(hooks: Hooks, inbox: AgentInbox) -> None:
+    def respond_slowly(_: Any) -> bytes:
+        hooks.clock.now += 2
+        return http(b"")
+
+    hooks.active(inbox)
+    hooks.receiver.answering = respond_slowly
+    for _ in range(4):
+        inbox.publish()
+    assert rounds(hooks) == [1] * 4

@@ -17,8 +17,8 @@ from tests.blueprints.support.callbacks import Receiver, http
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
-HANGING_COUNT, HEALTHY_COUNT = 3, 6
-EVENTS = 4
+HANGING_COUNT, HEALTHY_COUNT = 50, 3
+EVENTS = 2
 
 
 @dataclass
@@ -74,7 +74,7 @@ def test_receivers_that_hang_delay_no_other(
     for box in boxes:
         box.publish_many([box.publication() for _ in range(EVENTS)])
     service.start()
-    wait_until(lambda: len(receiver.hanging) == HANGING_COUNT, "three hang")
+    wait_until(lambda: len(receiver.hanging) == HANGING_COUNT, "all of them hang")
     wait_until(lambda: all(map(is_done, boxes[HANGING_COUNT:])), "all others have their events")
     assert not any(map(is_done, boxes[:HANGING_COUNT]))
     receiver.may_answer.set()

@@ -166,7 +166,8 @@ def test_conflicting_decision_returns_409_with_explanation(setup: CallbackSetup)
     call_out_to(setup.world, error="it is not there")
     response = setup.does(first, "resume")
     assert response.status_code == 409
-    assert "The challenge failed. The connection failed" in setup.admin.page.text
+    assert "host no longer resolves" in setup.admin.page.text
+    assert "challenge failed" not in setup.admin.page.text
     assert setup.row(first).status == "suspended"
 
 
