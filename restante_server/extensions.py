@@ -64,6 +64,7 @@ from restante.storage.session import SESSION_OPTIONS, create_session, guard_obje
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.demo.ports import DemoPorts
+from restante_server.demo.sample_process import SampleProcess
 from restante_server.engine_context import build_engine_context
 from restante_server.fairness.scheduler import (
     Scheduler,
@@ -159,6 +160,7 @@ class AppState:
         webhook_keys: The keys that sign test deliveries.
         source_refusals: Counts the source deliveries that were refused.
         tracer_provider: The OpenTelemetry provider, or None if tracing is off.
+        sample_process: Runs the sample agents, or None outside a local demo.
     """
 
     settings: Settings
@@ -188,6 +190,7 @@ class AppState:
     source_secrets: SourceSecrets
     source_refusals: RefusalCounter
     tracer_provider: TracerProvider | None
+    sample_process: SampleProcess | None
 
     @property
     def relying_party(self) -> RelyingParty | None:
@@ -257,6 +260,7 @@ def install(app: Flask, settings: Settings, local_demo: DemoPorts | None = None)
         source_secrets=SourceSecrets(settings.secret_keys),
         source_refusals=RefusalCounter(),
         tracer_provider=make_tracer_provider(os.environ),
+        sample_process=SampleProcess(settings, local_demo.sample_socket) if local_demo else None,
     )
     app.extensions["restante"] = state
     return state

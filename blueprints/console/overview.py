@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from flask import Blueprint, g, redirect, render_template, request, url_for
+from flask import Blueprint, flash, g, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 
@@ -14,10 +14,8 @@ from blueprints.console.common.history_charts import ChartSet, describe_obstacle
 from blueprints.console.common.layout import load_badges
 from blueprints.console.common.user import is_local_demo
 from restante.callbacks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
-from restante.callbacks.secrets import CallbackSecrets
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
-from restante.operations.sample_data import can_load_sample_data, load_sample_data
 from restante.permissions.roles import Permission
 from restante.reporting.alerts import (
     MAX_INBOXES,
@@ -33,6 +31,8 @@ from restante.reporting.stats.depths import EMPTY, sum_depths
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
 from restante.storage.clock import database_now
+from restante_server.demo.sample_accounts import is_demo_member
+from restante_server.demo.sample_process import SampleProcess
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("overview", __name__)
@@ -59,9 +59,7 @@ def index(session: Session) -> ResponseReturnValue:
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),
-        offers_samples=is_local_demo()
-        and current_user.can(Permission.GRANTS_WRITE)
-        and can_load_sample_data(session, current_user.member),
+        samples=_find_samples(session),
         show_all=show_all,
         summary=summary,
         alerts=alerts,
@@ -86,11 +84,21 @@ def index(session: Session) -> ResponseReturnValue:
 @blueprint.post("/overview/sample-data")
 @permission_required(Permission.AGENTS_WRITE)
 def load_samples(session: Session) -> ResponseReturnValue:
-    """Fill the demo with sample data. On any other server, do nothing."""
-    if is_local_demo():
-        secrets = CallbackSecrets(app_state().settings.secret_keys)
-        load_sample_data(session, current_user.admin, current_user.member, secrets)
+    """Start the demo's sample agents. On any other server, do nothing."""
+    if samples := _find_samples(session):
+        samples.load(session, current_user.admin, current_user.member)
+        flash("The sample agents are starting. Their events appear here in a few seconds.")
     return redirect(url_for(".index"), 303)
+
+
+def _find_samples(session: Session) -> SampleProcess | None:
+    """Return the sample agents' process, or None if the current user may not start it."""
+    may_start = (
+        is_local_demo()
+        and current_user.can(Permission.GRANTS_WRITE)
+        and is_demo_member(session, current_user.member)
+    )
+    return app_state().sample_process if may_start else None
 
 
 def _load_figures(

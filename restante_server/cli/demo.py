@@ -29,11 +29,11 @@ from restante.models.accounts import PrincipalKind
 from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Role
 from restante.operations.instance_dir import write_private
-from restante.operations.sample_data import PROJECT, TENANT
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope, parse_scopes
 from restante.storage.transaction import Database
 from restante.tokens import new_secret
+from restante_server.demo import PROJECT, TENANT
 
 AGENT = "demo-agent"
 GRANTS = [

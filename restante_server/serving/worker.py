@@ -73,6 +73,8 @@ class RestanteWorker(GeventWorker):
         self.connections = self.app.make_connections()
         self._requests: set[Any] = set()
         self.runtime.start()
+        if samples := self.runtime.state.sample_process:
+            samples.resume(self.runtime.state.database)
 
     def run(self) -> None:
         # gunicorn reads dozens of settings for each request, each through a slow `__getattr__`.
@@ -130,6 +132,8 @@ class RestanteWorker(GeventWorker):
             gevent.spawn(self._drain).link(lambda _: self._close_idle_connections())
 
     def _drain(self) -> None:
+        if samples := self.runtime.state.sample_process:
+            samples.stop()
         streams, hub = self.runtime.streams, self.runtime.hub
         hub.drain()
         for request in self._requests:

@@ -36,7 +36,9 @@ from testkit import unavailable
 from testkit.waiting import wait_until
 from tests.architecture.sources import ROOT
 from tests.blueprints.oauth.login_helpers import make_approver
+from tests.browser.live_demo import do_admin_jobs, live_demo, load_sample_data
 from tests.packaging.environments import build, install_from_index, run, serving
+from tests.support.chromium import chromium
 from tests.support.databases import TestDatabase
 
 SEMANTIC = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z.-]+)?")
@@ -104,6 +106,15 @@ def test_demo_is_served_from_any_folder(installed: Path, tmp_path: Path) -> None
     with serving(installed, tmp_path, options=["--demo"]) as url:
         assert httpx2.get(f"{url}/health/ready", trust_env=False).status_code == 200
     assert "demo" in run(installed, "restante", "tenant", "list", cwd=tmp_path)
+
+
+@pytest.mark.long_simulation(reason="repeats a browser test with the installed wheels")
+def test_sample_agents_run_from_the_wheel(installed: Path, tmp_path: Path) -> None:
+    with chromium() as browser, live_demo(browser, tmp_path, installed / "restante") as demo:
+        load_sample_data(demo.page)
+        do_admin_jobs(demo.page)
+        (samples,) = demo.list_sample_processes()
+        assert Path(samples.cmdline()[-1]).is_relative_to(installed.parent)
 
 
 def test_demo_says_how_to_install_a_missing_sdk(installed: Path, tmp_path: Path) -> None:
