@@ -70,7 +70,7 @@ def check_invoice_with_bugs(delivery: Delivery) -> dict[str, Any]:
 def check_invoice(delivery: Delivery) -> dict[str, Any]:
     """Summarize an invoice. This version has the fixes, so a redrive succeeds."""
     currency = delivery.payload.get("currency", "EUR")
-    amounts = [float(text.replace(",", "")) for text in delivery.payload.get("amounts", [])]
+    amounts = [float(str(item).replace(",", "")) for item in delivery.payload.get("amounts", [])]
     average = sum(amounts) / len(amounts) if amounts else None
     return {"total": sum(amounts), "average": average, "currency": currency}
 

@@ -107,7 +107,6 @@ def _approve_callback(page: Page) -> None:
     wait_for_count(page, "sample-shipping", "6 pending")
     page.goto("/callbacks")
     reload_until_visible(page.get_by_role("link", name="Review 127.0.0.1")).click()
-    page.get_by_label("Reason").first.fill("It is our endpoint.")
     page.get_by_role("button", name="Approve callback").click()
     expect(page.get_by_role("button", name="Approve callback")).to_be_hidden()
 
