@@ -47,6 +47,9 @@ REASONS = {
     ("restante_server/serving/worker.py", "socket"): "options of accepted connections",
     ("restante_server/serving/connections.py", "socket"): "the caller's own connection",
     ("restante_server/cli/serve.py", "socket"): "listens, to see whether the port is free",
+    ("restante_server/demo/ports.py", "socket"): "listens on the sample receiver's port",
+    ("restante_server/demo/sample_process.py", "socket"): "passes that socket to the sample agents",
+    ("restante_server/demo/sample_agents.py", "socket"): "accepts connections on that socket",
 }
 
 

@@ -42,7 +42,9 @@ class DrainingWorker:
                 hang_up=lambda made=made: self.hung_up.append(made.stream_id)
             )
         self.worker = object.__new__(RestanteWorker)
-        self.worker.runtime = SimpleNamespace(streams=self.streams, hub=self.streams.hub)
+        self.worker.runtime = SimpleNamespace(
+            streams=self.streams, hub=self.streams.hub, state=SimpleNamespace(sample_process=None)
+        )
         self.worker._requests, self.worker.alive = set(), True
 
     def sleep(self, seconds: float) -> None:
