@@ -76,10 +76,10 @@ def explain_refused_url(url: str, policy: Policy) -> str:
             f"For a receiver on this machine, the demo allows http://127.0.0.1:{policy.demo_port}. "
             "Otherwise, use an HTTPS URL with a public host name."
         )
-    return f"{start}: {_find_public_rule(url, policy)}. {remedy}"
+    return f"{start}: {_describe_public_rule(url, policy)}. {remedy}"
 
 
-def _find_public_rule(url: str, policy: Policy) -> str:
+def _describe_public_rule(url: str, policy: Policy) -> str:
     """Name the broken rule, without revealing the allowlist or the installation's networks."""
     try:
         check_url(url, Policy(ports=policy.ports))

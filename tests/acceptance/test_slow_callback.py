@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -81,7 +80,7 @@ def test_handler_that_takes_45_seconds_runs_once(
 
     def handle(delivery: Delivery) -> str:
         runs.append(delivery.event.event_id)
-        time.sleep(45)
+        assert not delivery.wait_stopped(45)
         return "done"
 
     command = RestanteCommand(migrated_database_url)

@@ -14,7 +14,8 @@ from blueprints.console.common.user import is_local_demo
 from restante.callbacks.scheduler import load_active_agents
 from restante.permissions.scopes import ScopeAction
 from restante_server.app_root import APP_ROOT
-from restante_server.cli.demo import AGENT, PROJECT, TENANT, shorten_path
+from restante_server.cli.demo import AGENT, shorten_path
+from restante_server.demo import PROJECT, TENANT
 from restante_server.extensions import app_state
 
 _EXAMPLE = APP_ROOT / "examples" / "callback_receiver.py"
