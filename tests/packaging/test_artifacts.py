@@ -38,7 +38,7 @@ print(client.receipts.get(event.event_id).result["n"])
 """
 JAVASCRIPT_AGENT = """
 import { Agent, Client } from "restante-agent";
-import { Receiver } from "restante-agent/webhook";
+import { Receiver } from "restante-agent/callbacks";
 const client = new Client();
 const { events } = await client.publish({ recipients: ["bob"], type: "t", payload: { n: 1 } });
 await new Agent(client, ({ event }) => ({ n: event.payload.n + 1 })).run({ untilEmpty: true });

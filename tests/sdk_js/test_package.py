@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 SOURCES = sorted(path for path in PACKAGE.rglob("*") if path.name.endswith((".js", ".ts")))
 PRINT_VERSION = """
 import { Client, version } from "restante-agent";
-import { Receiver } from "restante-agent/webhook";
+import { Receiver } from "restante-agent/callbacks";
 if (!Client || !Receiver) throw new Error("An export is missing.");
 console.log(version);
 """
@@ -70,7 +70,7 @@ def imports(path: Path) -> list[str]:
 
 
 def test_browser_entry_points_import_only_files_of_the_package() -> None:
-    visited, pending = set(), [PACKAGE / "index.js", PACKAGE / "webhook.js"]
+    visited, pending = set(), [PACKAGE / "index.js", PACKAGE / "callbacks.js"]
     while pending:
         path = pending.pop()
         visited.add(path)

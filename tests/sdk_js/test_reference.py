@@ -44,7 +44,7 @@ def test_declarations_match_the_code(package: Any) -> None:
 
 def test_package_exports_at_most_45_documented_names(package: Any) -> None:
     assert len(package["modules"]["restante-agent"]["names"]) <= 45
-    for name in ("restante-agent", "restante-agent/errors", "restante-agent/webhook"):
+    for name in ("restante-agent", "restante-agent/errors", "restante-agent/callbacks"):
         assert package["modules"][name]["undocumented"] == []
 
 

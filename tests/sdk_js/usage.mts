@@ -2,7 +2,7 @@
 import { Agent, Ask, AttemptFailed, Client, type Delivery, Release, Turn } from "restante-agent";
 import { ScheduleExists } from "restante-agent/errors";
 import type { Receipt } from "restante-agent/types";
-import { Receiver } from "restante-agent/webhook";
+import { Receiver } from "restante-agent/callbacks";
 
 interface Task {
   text: string;
@@ -19,7 +19,8 @@ await client.schedules.create("daily", "0 9 * * *", { to: "reviewer", payload: t
 new Agent(client, ({ event }) => event.payload.text.length);
 new Agent(client, ({ payload, answer }: Delivery<Task>) => answer?.result ?? new Ask("approvals", payload));
 new Turn({ release: new AttemptFailed("busy", "", { delaySeconds: 5 }), memory: { task } });
-new Receiver(["secret"]);
+const receiver = new Receiver(({ payload }: Delivery<Task>) => payload.text, { secrets: ["secret"], client });
+(await receiver.fetch(new Request("https://example.com"))).status;
 
 // @ts-expect-error: The option is misspelled.
 await client.publish("reviewer", task, { orderKey: "k", priority: 1 });

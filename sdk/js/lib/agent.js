@@ -9,7 +9,7 @@ import { NotificationListener, SharedStream } from "./stream.js";
 import { DowntimeLog } from "./downtime.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
-import { escapeControls } from "./escape.js";
+import { checkFunction, checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
 import { checkNames, checkRange, omitUndefined } from "./options.js";
 import { OutageWait } from "./outage.js";
@@ -34,14 +34,8 @@ const HEAD_REFRESH_SECONDS = 600;
 /** How long claims leave out a project after the server denied access to it. */
 const DENIED_PROJECT_SECONDS = 60;
 const SUMMARY_KEYS = ["claimed", "acked", "known", "released", "failed", "rejected", "stale", "stopped", "unsettled"];
-const LOG_LEVELS = ["info", "warn", "error"];
-const CONSOLE_LOG = {
-  info() {},
-  warn: (text) => console.warn(`restante: ${text}`),
-  error: (text) => console.error(`restante: ${text}`),
-};
 const DEFAULT_LIMITS = { concurrency: 1, maxWaiting: 32, leaseSeconds: 60, drainSeconds: 20 };
-const DEFAULT_OPTIONS = { ...DEFAULT_LIMITS, stream: true, prefetch: true, sendTraces: true, outageErrors: [], log: CONSOLE_LOG };
+const DEFAULT_OPTIONS = { ...DEFAULT_LIMITS, stream: true, prefetch: true, ...HANDLER_OPTIONS };
 const OPTIONS = [...Object.keys(DEFAULT_OPTIONS), "projects", "consumer", "recovery"];
 
 /** Runs a handler for each event in an inbox. types/agent.d.ts documents the options. */
@@ -91,31 +85,12 @@ function checkArguments(client, handler, { projects, recovery, log, outageErrors
   checkRange("leaseSeconds", limits.leaseSeconds, 1, 43_200);
   checkRange("drainSeconds", limits.drainSeconds, 0);
   if (!client?.core) throw new errors.ConfigurationError("client is not a Client. Call new Agent(client, handler).");
-  checkFunction("handler", handler);
+  checkHandler(handler, { log, outageErrors });
   if (recovery) checkFunction("recovery", recovery);
-  LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log?.[level]));
   if (projects && !Array.isArray(projects)) {
     throw new errors.ConfigurationError(`projects must be an array, but its type is ${typeof projects}.`);
   }
-  const isErrorClass = (type) => type === Error || type?.prototype instanceof Error;
-  if (!Array.isArray(outageErrors) || !outageErrors.every(isErrorClass)) {
-    throw new errors.ConfigurationError("outageErrors must be an array of error classes, such as [RateLimitError].");
-  }
 }
-
-function checkFunction(name, value) {
-  if (typeof value !== "function") {
-    throw new errors.ConfigurationError(`${name} must be a function, but its type is ${typeof value}.`);
-  }
-  if (/^class[\s{]/.test(String(value))) throw new errors.ConfigurationError(`${name} is a class. Pass a function.`);
-  if (value[Symbol.toStringTag]?.includes("Generator")) {
-    throw new errors.ConfigurationError(`${name} is a generator function. Use return instead of yield.`);
-  }
-}
-
-/** Wrap a log, because an error can quote a sender's text. */
-const escapeLog = (log) =>
-  Object.fromEntries(LOG_LEVELS.map((level) => [level, (text) => log[level](escapeControls(text))]));
 
 /**
  * One run of an Agent. The claim loop, the lease renewer and the notification stream run concurrently and share this object.

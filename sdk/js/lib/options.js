@@ -3,7 +3,7 @@ import { isObject, omitNulls } from "./encoding.js";
 import { ConfigurationError } from "./errors.js";
 
 /** The fields that hold the application's own JSON. Nothing inside them is renamed. */
-const DATA_FIELDS = ["payload", "result", "progress", "value"];
+const DATA_FIELDS = ["payload", "result", "progress", "value", "headers"];
 
 /** Return the options that are not undefined, so that the others keep their defaults. */
 export const omitUndefined = (options) => Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));

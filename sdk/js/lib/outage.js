@@ -10,7 +10,7 @@
 import { formatNow } from "./downtime.js";
 import { Ack, MAX_OUTAGE_SECONDS, Outage } from "./settle.js";
 
-const FIRST_WAIT_SECONDS = 5;
+export const FIRST_WAIT_SECONDS = 5;
 const MAX_DOUBLED_SECONDS = 300;
 const MAX_REMEMBERED = 1000;
 

@@ -112,14 +112,14 @@ export class Outage extends errors.RestanteError {
 const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 
 /** Return the API operation for an outcome, or undefined for any other value. */
-const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
+export const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
 
 /** Return a value that a handler returned or threw, with `Reject` read as `new Reject()`. */
 const instantiateOutcome = (value) =>
   [Ack, Release, Reject, Turn, AttemptFailed, Outage].includes(value) ? new value() : value;
 
 /** Return whether an outcome does more than settle its event. */
-const needsMoreScopes = (outcome) => outcome instanceof Turn || outcome instanceof Ask;
+export const needsMoreScopes = (outcome) => outcome instanceof Turn || outcome instanceof Ask;
 const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
 const isResultOrAck = (value) => value instanceof Ack || !(operationOf(value) || isFailure(value));
 
@@ -307,27 +307,14 @@ export class Settler {
     return this.#worker.sleep(retryDelay(this.#worker.random, error.retryAfterSeconds || null, 0.1, maxDelay), isDone);
   }
 
-  /** Send the outcome once. An invalid result rejects the event, and any other invalid content fails the attempt. */
   async #attempt(delivery, outcome) {
-    const [client, { leases }] = [this.#client, this.#worker];
+    const { leases, downtime, state, log } = this.#worker;
     if (delivery.unsentProgress !== null) await leases.renew(delivery);
-    try {
-      await sendOutcome(client, delivery, outcome);
-      this.#worker.downtime.recordSuccess();
-      return summaryKey(outcome);
-    } catch (error) {
-      if (!isCausedByOutcome(outcome, error)) throw error;
-      if (isCausedByResult(outcome, error)) {
-        await this.#rejectResult(client, delivery, outcome, error);
-        return "rejected";
-      }
-      // If a turn failed because the claim scope was withdrawn, this request fails too, and settle() retries the turn.
-      if (leaseOutcome(outcome).ask) client.forgetTokens(); // A missing scope may be granted later.
-      const release = releaseForInvalidOutcome(outcome, error);
-      await sendOutcome(client, delivery, release);
-      this.#warn("The server rejected the handler's outcome", delivery, error);
-      return summaryKey(release);
-    }
+    const sent = await settleOnce(this.#client, delivery, outcome, log);
+    downtime.recordSuccess();
+    // After a refused result, a redrive must run the handler again.
+    if (sent !== outcome && sent instanceof Reject) await state.forget(delivery.event.event_id);
+    return summaryKey(sent);
   }
 
   #giveUp(delivery, error) {
@@ -351,26 +338,14 @@ export class Settler {
       ? new Ack(finished.result)
       : failAttempt("consumer_lost", `The consumer ${consumer} exited while it held the event.`, "unknown");
     try {
-      await sendOutcome(client, { event }, outcome).catch((error) => {
+      await sendOutcome(client, { event }, outcome).catch(async (error) => {
         if (!isCausedByResult(outcome, error)) throw error;
-        return this.#rejectResult(client, { event }, outcome, error);
+        await sendOutcome(client, { event }, rejectRefusedResult(event, outcome, error, this.#worker.log));
+        await state.forget(event.event_id);
       });
     } catch (error) {
       if (!(error instanceof errors.StaleClaim || error instanceof errors.NotFound)) throw error;
     }
-  }
-
-  /** Reject an event because the server responded to its result with `error`. */
-  async #rejectResult(client, { event, run }, outcome, error) {
-    const code = error instanceof errors.PayloadTooLarge ? "result_too_large" : "result_invalid";
-    // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
-    const isBodyLimit = error.member("limit_bytes") && !error.member("pointer");
-    const cause = isBodyLimit
-      ? `The result has ${jsonSize(resultOf(outcome))} bytes, which exceeds the server's payload limit ` +
-        "(256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
-      : error.message;
-    await sendOutcome(client, { event, run }, rejectForResult(event, code, cause, this.#worker.log));
-    await this.#worker.state.forget(event.event_id); // A redrive must run the handler again.
   }
 
   #logRetry(delivery, error, failures) {
@@ -391,6 +366,42 @@ const wasAppliedEarlier = (outcome, error) =>
 /** Return an Ack, Release or Reject as an item of a batch or a turn. */
 const settlementItem = ({ event: { event_id, claim_generation }, run }, settlement) =>
   toFields({ event_id, claim_generation, ...settlement, run });
+
+/**
+ * Send `outcome`, and return the outcome that the server accepted. An invalid result rejects the event, and any other
+ * invalid content fails the attempt.
+ */
+export async function settleOnce(client, delivery, outcome, log) {
+  try {
+    await sendOutcome(client, delivery, outcome);
+    return outcome;
+  } catch (error) {
+    if (!isCausedByOutcome(outcome, error)) throw error;
+    if (isCausedByResult(outcome, error)) {
+      const reject = rejectRefusedResult(delivery.event, outcome, error, log);
+      await sendOutcome(client, delivery, reject);
+      return reject;
+    }
+    // If a turn failed because the claim scope was withdrawn, this request fails too, and the turn can be retried.
+    if (leaseOutcome(outcome).ask) client.forgetTokens(); // A missing scope may be granted later.
+    const release = releaseForInvalidOutcome(outcome, error);
+    await sendOutcome(client, delivery, release);
+    log.warn(`The server rejected the handler's outcome event_id=${delivery.event.event_id} error=${error.message}`);
+    return release;
+  }
+}
+
+/** Return the Reject for a result to which the server responded with `error`. */
+function rejectRefusedResult(event, outcome, error, log) {
+  const code = error instanceof errors.PayloadTooLarge ? "result_too_large" : "result_invalid";
+  // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
+  const isBodyLimit = error.member("limit_bytes") && !error.member("pointer");
+  const cause = isBodyLimit
+    ? `The result has ${jsonSize(resultOf(outcome))} bytes, which exceeds the server's payload limit ` +
+      "(256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
+    : error.message;
+  return rejectForResult(event, code, cause, log);
+}
 
 /** Make the request for one outcome. */
 function sendOutcome(client, { event, run }, outcome) {
@@ -415,7 +426,7 @@ const resultOf = (outcome) => leaseOutcome(outcome).result ?? null;
 
 const isStale = (error) => error instanceof errors.StaleClaim || error instanceof errors.TurnConflict;
 
-const isTemporary = (error) =>
+export const isTemporary = (error) =>
   errors.isTransientError(error) || errors.isAccessError(error) || error instanceof errors.IdempotencyInFlight;
 
 /** Return whether the content of `outcome` caused `error`, as opposed to server downtime or the end of the lease. */
@@ -538,7 +549,7 @@ function releaseForOutage(error, outageErrors) {
 }
 
 /** Correct invalid values, because an error here would use up the attempts of every event. */
-function buildOutageRelease(text, seconds) {
+export function buildOutageRelease(text, seconds) {
   const wait = seconds > 0 ? Math.min(Math.max(Number(seconds), MIN_OUTAGE_SECONDS), MAX_OUTAGE_SECONDS) : null;
   const line = escapeControls(safeString(text).replace(/\s+/g, " ").trim());
   const reason = truncateEnd(line, MAX_OUTAGE_LENGTH) || "No reason was given.";
@@ -598,7 +609,7 @@ function rejectForResult(event, code, cause, log) {
 /** Return the Release that the worker sends for a failure or an outage. */
 const buildRelease = (fields) => Object.assign(new Release(), fields);
 
-const failAttempt = (code, message, outcome) => buildRelease({ error: buildFailure(code, message, outcome) });
+export const failAttempt = (code, message, outcome) => buildRelease({ error: buildFailure(code, message, outcome) });
 
 /** Build the `error` of a release within the server's length limits. A stack trace keeps its exception. */
 function buildFailure(code, message, outcome, reference) {

@@ -7,8 +7,9 @@ import type * as wire from "./wire.js";
  * Why a handler must stop. `lease_lost`: the event has ended, or another worker has claimed it. `lease_expired`: the
  * lease has run out, and the server is unreachable. `access_denied`: the agent was disabled or its credentials revoked.
  * `cancel_requested`: the producer cancelled the event, but an ack still completes it. `shutdown`: the agent is stopping.
+ * `timeout`: the server no longer waits for the callback's response.
  */
-export type StopReason = "lease_lost" | "lease_expired" | "access_denied" | "cancel_requested" | "shutdown";
+export type StopReason = "lease_lost" | "lease_expired" | "access_denied" | "cancel_requested" | "shutdown" | "timeout";
 
 /** A claimed event. Pass `signal` to anything that can be aborted, and check `stopped` in long loops. */
 export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payload">> {

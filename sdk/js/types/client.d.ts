@@ -344,7 +344,15 @@ export class Client {
   /** The URLs to which the server posts this agent's events. Each project needs the callback scope. */
   readonly callbacks: {
     /** Register a running HTTPS endpoint, with a secret of at least 32 bytes. It gets events once an admin approves it. */
-    create(url: string, secret: string, options: Idempotent & { projects: string[]; mode?: "deliver" | "notify"; maxInFlight?: number }): Promise<wire.Callback>;
+    create(url: string, secret: string, options: Idempotent & {
+      projects: string[];
+      mode?: "deliver" | "notify";
+      maxInFlight?: number;
+      /** How long the endpoint may work, from 1 to 600. Default: 60. */
+      timeoutSeconds?: number;
+      /** Up to five headers for the endpoint's gateway, such as Authorization. */
+      headers?: Record<string, string>;
+    }): Promise<wire.Callback>;
     /** Return the agent's callbacks. */
     list(options: { project: string }): Promise<wire.Callback[]>;
     /** Remove a callback. Throws NotFound. */

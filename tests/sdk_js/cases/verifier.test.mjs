@@ -1,19 +1,19 @@
-/** The callback receiver, tested with deliveries that the server code signed. */
+/** The callback verifier, tested with deliveries that the server code signed. */
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 
-import { VerificationError, Receiver } from "restante-agent/webhook";
+import { VerificationError, Verifier } from "restante-agent/callbacks";
 
 // test_unit.py writes this file: {now, secrets, jwks, deliveries: [{url, headers, body}], challenge}
 const SIGNED = JSON.parse(await readFile(process.env.SIGNED, "utf8"));
 const { hmac_sha256_challenge_vectors: CHALLENGES } = JSON.parse(await readFile(process.env.VECTORS, "utf8"));
 const bytes = (text) => new TextEncoder().encode(text);
-const createReceiver = (options = {}, secrets = SIGNED.secrets) =>
-  new Receiver(secrets, { jwks: SIGNED.jwks, clock: () => SIGNED.now, ...options });
-const deliver = (receiver, { url, headers, body }, changed = {}) =>
-  receiver.receive(
+const createVerifier = (options = {}, secrets = SIGNED.secrets) =>
+  new Verifier({ secrets, jwks: SIGNED.jwks, clock: () => SIGNED.now, ...options });
+const deliver = (verifier, { url, headers, body }, changed = {}) =>
+  verifier.verify(
     changed.method ?? "POST",
     changed.url ?? url,
     { ...headers, ...changed.headers },
@@ -24,18 +24,18 @@ const [DELIVERY] = SIGNED.deliveries;
 test("a delivery is accepted with either secret and with every form of URL", async () => {
   for (const delivery of SIGNED.deliveries) {
     for (const secret of SIGNED.secrets) {
-      const received = await deliver(createReceiver({}, [secret]), delivery);
-      assert.deepEqual(received, { kind: "delivery", id: "evt_1", body: JSON.parse(delivery.body) });
+      const received = await deliver(createVerifier({}, [secret]), delivery);
+      assert.deepEqual(received, { kind: "message", id: "evt_1", body: JSON.parse(delivery.body) });
     }
   }
 });
 
 test("a replay is rejected, however its signature is written", async () => {
-  const receiver = createReceiver({ jwks: null });
-  await deliver(receiver, DELIVERY);
+  const verifier = createVerifier({ jwks: null });
+  await deliver(verifier, DELIVERY);
   const original = DELIVERY.headers["webhook-signature"];
   for (const signature of [original, `${original} v1,AAAA`, original.split(" ").reverse().join(" ")]) {
-    await assert.rejects(deliver(receiver, DELIVERY, { headers: { "webhook-signature": signature } }), /replay/);
+    await assert.rejects(deliver(verifier, DELIVERY, { headers: { "webhook-signature": signature } }), /replay/);
   }
 });
 
@@ -55,37 +55,37 @@ test("a modified, forged or expired delivery is rejected", async () => {
     { headers: { "content-digest": "sha-256=:AAAA:" } },
   ];
   for (const change of changes)
-    await assert.rejects(deliver(createReceiver(), DELIVERY, change), VerificationError, JSON.stringify(change));
+    await assert.rejects(deliver(createVerifier(), DELIVERY, change), VerificationError, JSON.stringify(change));
   const plain = SIGNED.deliveries[1];
-  await assert.rejects(deliver(createReceiver(), plain, { url: `${plain.url}?x=1` }), /does not cover/);
+  await assert.rejects(deliver(createVerifier(), plain, { url: `${plain.url}?x=1` }), /does not cover/);
   // This attacker knows the secret but not the server's private key.
   const other = '{"event_id":"evt_1","payload":{"type":"u"}}';
   const mac = createHmac("sha256", SIGNED.secrets[1]).update(`evt_1.${SIGNED.now}.${other}`).digest("base64");
   const forged = { body: other, headers: { "webhook-signature": `v1,${mac}` } };
-  await assert.rejects(deliver(createReceiver(), DELIVERY, forged), /digest/);
+  await assert.rejects(deliver(createVerifier(), DELIVERY, forged), /digest/);
   for (const seconds of [-31, 301]) {
-    await assert.rejects(deliver(createReceiver({ clock: () => SIGNED.now + seconds }), DELIVERY), /too old/);
+    await assert.rejects(deliver(createVerifier({ clock: () => SIGNED.now + seconds }), DELIVERY), /too old/);
   }
   await assert.rejects(
-    deliver(createReceiver({}, ["another secret of thirty-two bytes"]), DELIVERY),
+    deliver(createVerifier({}, ["another secret of thirty-two bytes"]), DELIVERY),
     /does not match any secret/,
   );
 });
 
 test("a challenge is signed with the newest secret, and other text is never signed", async () => {
   const { body, response } = SIGNED.challenge;
-  const { kind, response: reply } = await createReceiver().receive("POST", DELIVERY.url, {}, bytes(body));
+  const { kind, response: reply } = await createVerifier().verify("POST", DELIVERY.url, {}, bytes(body));
   assert.equal(kind, "challenge");
   assert.deepEqual(JSON.parse(reply), { challenge_response: response });
   for (const { id, secret_b64: secret, token_text: challenge, hmac_sha256_hex: expected } of CHALLENGES) {
     if (!/^[\w-]+$/.test(challenge)) continue;
     const request = bytes(JSON.stringify({ type: "callback_challenge", challenge }));
-    const received = await new Receiver([`whsec_${secret}`]).receive("POST", DELIVERY.url, {}, request);
+    const received = await new Verifier({ secrets: [`whsec_${secret}`] }).verify("POST", DELIVERY.url, {}, request);
     assert.equal(JSON.parse(received.response).challenge_response, expected, id);
   }
   for (const challenge of ["evt_1.1700000000.{}", "", "a b", "x".repeat(300), null]) {
     const request = bytes(JSON.stringify({ type: "callback_challenge", challenge }));
-    await assert.rejects(createReceiver().receive("POST", DELIVERY.url, {}, request), /challenge/);
+    await assert.rejects(createVerifier().verify("POST", DELIVERY.url, {}, request), /challenge/);
   }
 });
 
@@ -94,22 +94,22 @@ test("a test delivery is verified and answered, but an event of the same type is
     const body = JSON.stringify(message);
     const mac = createHmac("sha256", key).update(`att_1.${SIGNED.now}.${body}`).digest("base64");
     const headers = { "webhook-id": "att_1", "webhook-timestamp": SIGNED.now, "webhook-signature": `v1,${mac}` };
-    return deliver(createReceiver({ jwks: null }, ["secret"]), { url: DELIVERY.url, headers, body });
+    return deliver(createVerifier({ jwks: null }, ["secret"]), { url: DELIVERY.url, headers, body });
   };
   assert.equal((await receive({ type: "callback_test" })).kind, "challenge");
-  assert.equal((await receive({ type: "callback_test", event_id: "evt_1" })).kind, "delivery");
+  assert.equal((await receive({ type: "callback_test", event_id: "evt_1" })).kind, "message");
   await assert.rejects(receive({ type: "callback_test" }, "forged"), VerificationError);
 });
 
 test("the key set is cached, and fetched again when it is old or lacks a key", async () => {
   let now = SIGNED.now - 25;
   const sets = [{ keys: [] }, SIGNED.jwks, { keys: [] }];
-  const receiver = new Receiver(SIGNED.secrets, { jwks: async () => sets.shift(), clock: () => now });
-  await assert.rejects(deliver(receiver, DELIVERY), /not in the server's key set/);
-  await assert.rejects(deliver(receiver, DELIVERY), /not in the server's key set/);
+  const verifier = new Verifier({ secrets: SIGNED.secrets, jwks: async () => sets.shift(), clock: () => now });
+  await assert.rejects(deliver(verifier, DELIVERY), /not in the server's key set/);
+  await assert.rejects(deliver(verifier, DELIVERY), /not in the server's key set/);
   assert.equal(sets.length, 2);
   now += 11;
-  assert.equal((await deliver(receiver, DELIVERY)).id, "evt_1");
+  assert.equal((await deliver(verifier, DELIVERY)).id, "evt_1");
   now += 300;
-  await assert.rejects(deliver(receiver, DELIVERY), VerificationError);
+  await assert.rejects(deliver(verifier, DELIVERY), VerificationError);
 });

@@ -1,6 +1,7 @@
-/** Verifying webhook deliveries and responding to challenges. webhook.d.ts documents the public API. */
+/** Verifying a callback's requests and responding to challenges. callbacks.d.ts documents the public API. */
 import { contentDigest, fromBase64, hex, parseObject, sha256, utf8 } from "./encoding.js";
 import { ConfigurationError, RestanteError, UnexpectedResponse } from "./errors.js";
+import { checkNames } from "./options.js";
 import { platform } from "./platform.js";
 
 const MAX_AGE_SECONDS = 300;
@@ -23,7 +24,7 @@ const HMAC = { name: "HMAC", hash: "SHA-256" };
 export class VerificationError extends RestanteError {}
 
 /** Checks the Standard Webhooks signature with the secrets, and the RFC 9421 signature with the server's key set. */
-export class Receiver {
+export class Verifier {
   #secrets;
   #hmacKeys = null;
   #serverKeys;
@@ -31,16 +32,19 @@ export class Receiver {
   /** Maps the digest of each accepted delivery to the time when it can be dropped. */
   #accepted = new Map();
 
-  constructor(secrets, { jwks = null, clock = () => Date.now() / 1000 } = {}) {
+  /** Tests can also pass `clock`, which returns the Unix time in seconds. */
+  constructor({ clock = () => Date.now() / 1000, ...options } = {}) {
+    checkNames("Verifier", ["secrets", "jwks"], options);
+    const { secrets = [platform.environment().RESTANTE_CALLBACK_SECRET?.trim()], jwks = null } = options;
     if (!Array.isArray(secrets) || !secrets.length) {
-      throw new ConfigurationError("Pass an array of the callback's secrets, newest first.");
+      throw new ConfigurationError("secrets must be an array of the callback's secrets, newest first.");
     }
     this.#secrets = secrets.map(decodeSecret);
     this.#serverKeys = jwks === null ? null : new KeySet(jwks, clock);
     this.#clock = clock;
   }
 
-  async receive(method, url, rawHeaders, body) {
+  async verify(method, url, rawHeaders, body) {
     const entries = rawHeaders instanceof Headers ? [...rawHeaders] : Object.entries(rawHeaders);
     const headers = Object.fromEntries(entries.map(([name, value]) => [name.toLowerCase(), String(value).trim()]));
     const message = typeof body === "string" ? null : parseObject(body);
@@ -55,7 +59,7 @@ export class Receiver {
     if (message.type === "callback_test" && !("event_id" in message)) {
       return { kind: "challenge", response: '{"verified": true}' };
     }
-    return { kind: "delivery", id: headers["webhook-id"], body: message };
+    return { kind: "message", id: headers["webhook-id"], body: message };
   }
 
   async #respondToChallenge(challenge) {
@@ -110,6 +114,12 @@ export class Receiver {
 }
 
 function decodeSecret(secret) {
+  if (!secret || secret === "whsec_") {
+    throw new ConfigurationError(
+      "The callback's secret is missing or empty. Set RESTANTE_CALLBACK_SECRET, or pass { secrets: [secret] }. " +
+        "For the demo server, run `source instance/demo-agent.env`.",
+    );
+  }
   if (!secret.startsWith("whsec_")) return utf8(secret);
   const bytes = fromBase64(secret.slice("whsec_".length));
   if (bytes === null) throw new ConfigurationError("A secret starts with whsec_, but the rest is not valid base64.");

@@ -1,0 +1,182 @@
+/** Running a handler for each event that the server posts to a callback. callbacks.d.ts documents the public API. */
+import { Client } from "./client.js";
+import * as errors from "./errors.js";
+import { checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
+import { Delivery } from "./leases.js";
+import { checkNames, omitUndefined, toFields } from "./options.js";
+import { FIRST_WAIT_SECONDS } from "./outage.js";
+import { platform } from "./platform.js";
+import * as settle from "./settle.js";
+import { systemClock } from "./timing.js";
+import { VerificationError, Verifier } from "./verifier.js";
+
+const OPTIONS = ["secrets", "client", "jwks", "origin", ...Object.keys(HANDLER_OPTIONS)];
+const MAX_BODY_BYTES = 16 * 1024 * 1024;
+const DEFAULT_TIMEOUT_SECONDS = 60;
+const API_ATTEMPTS = 3;
+const ORIGIN = /^https?:\/\/[^/?]*/;
+const OUTCOME_HEADER = "restante-outcome";
+const JSON_HEADERS = { "content-type": "application/json" };
+const STATUSES = { ack: 200, release: 409, reject: 422 };
+const NOT_AN_EVENT =
+  "Receiver handles events, but this request is a notification. Register the callback with the mode deliver, or use Verifier.";
+
+/** A callback's endpoint. Its private methods return a response as {status, headers, body}. */
+export class Receiver {
+  #handler;
+  #options;
+  #verifier;
+  #client;
+  #log;
+
+  constructor(handler, options = {}) {
+    this.#options = { ...HANDLER_OPTIONS, ...omitUndefined(checkNames("Receiver", OPTIONS, options)) };
+    checkHandler(handler, this.#options);
+    const { secrets, jwks, client, log } = this.#options;
+    if (client && !client.core) throw new errors.ConfigurationError("client is not a Client. Pass new Client(), or omit it.");
+    this.#handler = handler;
+    this.#verifier = new Verifier({ secrets, jwks });
+    this.#client = client;
+    this.#log = escapeLog(log);
+  }
+
+  // These two are fields, so that they can be passed to a server without bind().
+  fetch = async (request) => {
+    const { method, url, headers } = request;
+    const { body, ...init } = await this.#respond(method, url, Object.fromEntries(headers), request.body ?? []);
+    return new Response(body, init);
+  };
+
+  handleNode = async (request, response) => {
+    // Express shortens `url` in a router. The signature does not cover the scheme.
+    const url = replaceOrigin(request.originalUrl ?? request.url, `https://${request.headers.host}`);
+    const { status, headers = {}, body } = await this.#respond(request.method, url, request.headers, readNodeChunks(request));
+    response.writeHead(status, headers);
+    response.end(body);
+  };
+
+  async #respond(method, url, headers, chunks) {
+    const deadline = systemClock.now() + readTimeout(headers);
+    const { origin } = this.#options;
+    let received;
+    try {
+      const body = await readBody(chunks);
+      if (body === null) return this.#refuse(413, "The body is too large.");
+      received = await this.#verifier.verify(method, origin ? replaceOrigin(url, origin) : url, headers, body);
+    } catch (error) {
+      if (error instanceof VerificationError) return this.#refuse(401, error.message);
+      // A framework's error page would show the error to the caller.
+      this.#log.error(`A request to the callback could not be verified: ${error}`);
+      return { status: 503, headers: { [OUTCOME_HEADER]: "outage" } };
+    }
+    if (received.kind === "challenge") return { status: 200, headers: JSON_HEADERS, body: received.response };
+    if (!("claim_generation" in received.body)) {
+      this.#log.error(NOT_AN_EVENT);
+      return { status: 501, headers: { "content-type": "text/plain" }, body: NOT_AN_EVENT };
+    }
+    const delivery = new Delivery(received.body, systemClock);
+    delivery.leaseDeadline = deadline; // The server renews the lease until then.
+    const outcome = await this.#callHandler(delivery);
+    if (outcome === null) return { status: 504 };
+    if (!this.#options.sendTraces) delete settle.leaseOutcome(outcome).error?.trace;
+    const remaining = settle.needsMoreScopes(outcome) ? await this.#settleThroughApi(delivery, outcome) : outcome;
+    return remaining === null ? { status: 202 } : this.#buildResponse(delivery, remaining);
+  }
+
+  /** Log why a request is refused, and return a response that does not reveal the reason. */
+  #refuse(status, reason) {
+    this.#log.warn(`Refused a request to the callback: ${reason}`);
+    return { status };
+  }
+
+  /** Return the handler's outcome, or null if it has stopped. */
+  async #callHandler(delivery) {
+    const timer = setTimeout(() => {
+      this.#log.warn(`The handler reached the callback's timeout event_id=${delivery.event.event_id}. Increase timeoutSeconds.`);
+      delivery.stop("timeout");
+    }, delivery.leaseRemainingMs);
+    try {
+      const result = await platform.handlerContext.run(delivery, () => this.#handler(delivery));
+      return settle.outcomeOfResult(delivery, result, this.#log);
+    } catch (error) {
+      return settle.outcomeOfError(delivery, error, this.#log, this.#options.outageErrors);
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  /** Send an Ask or a Turn. Return null if the lease has ended, or else the outcome to respond with. */
+  async #settleThroughApi(delivery, outcome) {
+    const name = outcome instanceof settle.Turn ? "Turn" : "Ask";
+    const { event, generation, unsentProgress: progress } = delivery;
+    const settlement = settle.leaseOutcome(outcome);
+    if (settlement.outage) settlement.delaySeconds ??= FIRST_WAIT_SECONDS; // A turn does not pause the callback.
+    try {
+      this.#client ??= new Client();
+      const client = limitWaits(this.#client, delivery);
+      if (progress !== null) await client.renew(event.event_id, generation, { progress });
+      await settle.settleOnce(client, delivery, outcome, this.#log);
+      return null;
+    } catch (error) {
+      if (settle.isTemporary(error) || !(error instanceof errors.RestanteError)) {
+        return settle.buildOutageRelease(`The receiver could not send the handler's ${name}: ${error}`, error?.retryAfterSeconds);
+      }
+      // The sender can read a failure, so only the log has the details.
+      this.#log.warn(`Settling failed event_id=${event.event_id} error=${error.message}`);
+      if (hasLeaseEnded(error)) return null;
+      return settle.failAttempt(
+        "credentials_required",
+        `The handler returned ${name}, which needs the credentials of the callback's agent. Set RESTANTE_URL, ` +
+          "RESTANTE_CLIENT_ID and RESTANTE_CLIENT_SECRET for the receiver, or pass { client } to Receiver.",
+      );
+    }
+  }
+
+  /** Return the response that settles an event. Its body has the fields of a settle request. */
+  #buildResponse({ event, run, unsentProgress: progress }, outcome) {
+    const operation = settle.operationOf(outcome);
+    const fields = toFields({ ...outcome, run, progress });
+    const headers = { ...JSON_HEADERS, [OUTCOME_HEADER]: outcome.outage ? "outage" : operation };
+    if (!outcome.outage) return { status: outcome.error ? 422 : STATUSES[operation], headers, body: JSON.stringify(fields) };
+    this.#log.warn(`Reporting an outage event_id=${event.event_id} reason=${outcome.outage.reason}`);
+    const { delay_seconds: seconds, ...others } = fields;
+    if (seconds) headers["retry-after"] = String(Math.ceil(seconds));
+    return { status: 503, headers, body: JSON.stringify(others) };
+  }
+}
+
+/** Return a client that gives up in time to report an outage. A timeout of the callback could use an attempt. */
+function limitWaits(client, delivery) {
+  const shareSeconds = delivery.leaseRemainingMs / 1000 / (API_ATTEMPTS + 2);
+  const timeout = Math.min(client.core.timeout, Math.max(shareSeconds, 1));
+  return client.withOptions({ timeout, maxRetries: { attempts: API_ATTEMPTS, budgetSeconds: shareSeconds } });
+}
+
+/** Return whether the claim is stale. With another agent's credentials, it is not found. */
+const hasLeaseEnded = (error) =>
+  error instanceof errors.StaleClaim || error.failures?.some(({ problem }) => problem?.type?.endsWith("stale-claim"));
+
+/** Return the seconds for which the server waits for the response. */
+const readTimeout = ({ "restante-timeout": text }) => (/^[0-9]{1,3}$/.test(text) ? Number(text) : DEFAULT_TIMEOUT_SECONDS);
+
+/** Return `origin` with the path and the query of `url`, which may be relative. */
+const replaceOrigin = (url, origin) => origin.replace(/\/$/, "") + url.replace(ORIGIN, "");
+
+/** Yield the raw body of a Node.js request, which express.raw() may have read already. */
+async function* readNodeChunks(request) {
+  if (request.body instanceof Uint8Array) yield request.body;
+  else if (!request.readableEnded) yield* request;
+  else throw new errors.ConfigurationError("The body was already read. Add the receiver's route before express.json().");
+}
+
+/** Return the bytes of a request body, or null if it is too large. */
+async function readBody(chunks) {
+  const parts = [];
+  let size = 0;
+  for await (const chunk of chunks) {
+    size += chunk.length;
+    if (size > MAX_BODY_BYTES) return null;
+    parts.push(chunk);
+  }
+  return new Uint8Array(await new Blob(parts).arrayBuffer());
+}

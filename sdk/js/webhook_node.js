@@ -1,4 +1,0 @@
-/** The entry point of restante-agent/webhook for Node. */
-import "./node.js";
-
-export * from "./webhook.js";

@@ -1,0 +1,138 @@
+/** The callback receiver: outcomes in responses, refusals, the timeout and node:http. */
+import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { buffer } from "node:stream/consumers";
+import { test } from "node:test";
+
+import { Ask, AttemptFailed, Outage, Reject, Release, Turn } from "restante-agent";
+import { Receiver } from "restante-agent/callbacks";
+
+import { createFixture, networkFailure, ok, recordingLog, requestBodies } from "./support.mjs";
+
+const EVENT = { event_id: "evt_1", project: "demo", type: "task", payload: {}, attempts: 1, claim_generation: 1 };
+const NOW = Math.floor(Date.now() / 1000);
+
+function sign(message = EVENT, timeout = 60) {
+  const body = JSON.stringify(message);
+  const mac = createHmac("sha256", "secret").update(`evt_1.${NOW}.${body}`).digest("base64");
+  const headers = { "webhook-id": "evt_1", "webhook-timestamp": NOW, "webhook-signature": `v1,${mac}` };
+  return { method: "POST", headers: { ...headers, "restante-timeout": timeout }, body };
+}
+
+async function post(receiver, request = sign()) {
+  const response = await receiver.fetch(new Request("http://localhost:8001/hook", request));
+  const [{ status, headers }, text] = [response, await response.text()];
+  return { status, headers, body: headers.get("content-type") === "application/json" ? JSON.parse(text) : text };
+}
+
+const createReceiver = (handler, options) => new Receiver(handler, { secrets: ["secret"], log: recordingLog(), ...options });
+const deliver = (handler, options) => post(createReceiver(handler, options));
+const throwing = (error) => () => Promise.reject(error);
+
+test("the response carries the handler's outcome", async () => {
+  for (const [handler, ...expected] of [
+    [() => {}, 200, "ack", {}],
+    [() => 503, 200, "ack", { result: 503 }],
+    [() => ({ orderId: null }), 200, "ack", { result: { orderId: null } }],
+    [() => new Release(), 409, "release", { delay_seconds: 1 }],
+    [throwing(new Reject("no")), 422, "reject", { reason: "no" }],
+    [throwing(new Outage("down", 5)), 503, "outage", { outage: { reason: "down" } }],
+  ]) {
+    const { status, headers, body } = await deliver(handler);
+    assert.deepEqual([status, headers.get("restante-outcome"), body], expected);
+  }
+  assert.equal((await deliver(() => new Outage("down", 89.5))).headers.get("retry-after"), "90");
+  assert.equal((await deliver(() => new AttemptFailed("busy", "", { delaySeconds: 7 }))).body.delay_seconds, 7);
+});
+
+test("an exception fails the attempt, with the options of an Agent", async () => {
+  const handler = throwing(new RangeError("no"));
+  const { status, body } = await deliver(handler);
+  assert.deepEqual([status, body.error.code], [422, "RangeError"]);
+  assert.match(body.error.trace, /receiver\.test\.mjs/);
+  assert.equal((await deliver(handler, { sendTraces: false })).body.error.trace, undefined);
+  assert.equal((await deliver(handler, { outageErrors: [RangeError] })).status, 503);
+});
+
+test("the handler has its event as the cause, and can report", async () => {
+  const { body } = await deliver((delivery) => {
+    delivery.report({ rowsDone: 1 });
+    delivery.run = { inputTokens: 2 };
+    return [createFixture().client.core.causationId, delivery.stopped];
+  });
+  assert.deepEqual(body, { result: ["evt_1", false], run: { input_tokens: 2 }, progress: { rowsDone: 1 } });
+});
+
+test("the handler is stopped at the timeout", async () => {
+  const receiver = createReceiver(async (delivery) => {
+    await once(delivery.signal, "abort");
+    assert.deepEqual([delivery.stopped, delivery.stopReason], [true, "timeout"]);
+  });
+  assert.equal((await post(receiver, sign(EVENT, 0))).status, 504);
+});
+
+test("a refusal is explained only in the log, and a retry in the same second is handled", async () => {
+  const log = recordingLog();
+  const receiver = createReceiver(() => "private", { log });
+  assert.equal((await post(receiver)).status, 200);
+  for (const [change, expected, reason] of [
+    [{}, 401, /replay/],
+    [{ body: "{}" }, 401, /any secret/],
+    [{ body: null }, 401, /not a JSON object/],
+    [{ body: new Uint8Array(2 ** 24 + 1) }, 413, /too large/],
+  ]) {
+    const { status, body } = await post(receiver, { ...sign(), ...change });
+    assert.deepEqual([status, body], [expected, ""]);
+    assert.match(log.warnings.pop(), reason);
+  }
+  assert.equal((await post(receiver, sign({ ...EVENT, claim_generation: 2 }))).status, 200);
+});
+
+test("a notification never reaches the handler, but an event of its type does", async () => {
+  const receiver = createReceiver(() => "handled");
+  assert.match((await post(receiver, sign({ type: "inbox_updated" }))).body, /use Verifier/);
+  assert.equal((await post(receiver, sign({ ...EVENT, type: "inbox_updated" }))).body.result, "handled");
+});
+
+test("an Ask or a Turn fails without credentials, and is an outage without the API", async () => {
+  const { client, inbox } = createFixture();
+  inbox.before = networkFailure;
+  for (const handler of [() => new Ask("approvals", {}), () => new Turn()]) {
+    assert.match((await deliver(handler)).body.error.message, /Set RESTANTE_URL/);
+    assert.match((await deliver(handler, { client })).body.outage.reason, /could not send/);
+  }
+});
+
+test("a missing secret is reported at once", () => {
+  assert.throws(() => new Receiver(() => {}), /Set RESTANTE_CALLBACK_SECRET/);
+});
+
+test("node:http needs the raw body, which a middleware may provide", async () => {
+  const log = recordingLog();
+  const server = createServer(async (request, response) => {
+    if (request.url !== "/unread") request.body = await buffer(request);
+    if (request.url === "/parsed") request.body = JSON.parse(request.body);
+    await createReceiver(() => 1, { log }).handleNode(request, response);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  try {
+    for (const [path, expected] of Object.entries({ unread: '{"result":1}', raw: '{"result":1}', parsed: "" })) {
+      const response = await fetch(`http://127.0.0.1:${server.address().port}/${path}`, sign());
+      assert.equal(await response.text(), expected);
+    }
+    assert.match(log.warnings.join(), /before express\.json/);
+  } finally {
+    server.close().closeAllConnections();
+  }
+});
+
+test("callbacks.create keeps the names of headers", async () => {
+  const { client, inbox } = createFixture();
+  inbox.before = ({ path }) => (path.endsWith("/callbacks") ? ok({ callback_id: "cb_1" }) : null);
+  const headers = { "X-Api-Key": "key" };
+  await client.callbacks.create("https://example.com", "secret", { projects: ["demo"], timeoutSeconds: 90, headers });
+  const [body] = requestBodies(inbox, "callbacks");
+  assert.deepEqual([body.timeout_seconds, body.headers], [90, headers]);
+});
