@@ -34,9 +34,17 @@ def test_callback_with_a_failed_challenge_is_listed_and_removed(
 
     # The host does not exist, so the server saves the callback and reports the failed challenge.
     url = "https://unknown-host.example.com/hook"
-    assert "challenge" in run("register", url, "--signing-secret-file", str(secret_file), code=3)
+    assert "export RESTANTE_CALLBACK_SECRET=" in run("register", url, code=2)
+    register = ("register", url, "--signing-secret-file", str(secret_file))
+    refusal = run(*register, "--headers-file", str(secret_file), code=2)
+    assert "Line 1 of --headers-file is not a header" in refusal
+    assert "s" * 32 not in refusal
+    headers_file = tmp_path / "headers"
+    headers_file.write_text("Authorization: Bearer gateway\n")
+    assert "challenge" in run(*register, f"--headers-file={headers_file}", "--timeout=90", code=3)
     (found,) = json.loads(run("list", "--json"))["callbacks"]
     assert (found["url"], found["mode"], found["projects"]) == (url, "deliver", [PROJECT])
+    assert (found["timeout_seconds"], found["header_names"]) == (90, ["authorization"])
     assert "challenge_failed" in run("list")
     assert run("remove", found["callback_id"]) == f"Removed {found['callback_id']}.\n"
     assert run("list") == "No callbacks.\n"

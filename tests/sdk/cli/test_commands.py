@@ -362,3 +362,8 @@ def test_listen_reports_stdout_if_a_failure_has_no_stderr(cli: Cli) -> None:
 def test_remove_secrets_drops_the_client_secret_and_the_login_key() -> None:
     environ = {"RESTANTE_AGENT_KEY": "k", "RESTANTE_CLIENT_SECRET": "s", "PATH": "/bin"}
     assert remove_secrets(environ) == {"PATH": "/bin"}
+
+
+def test_remove_secrets_drops_the_callback_secret_but_keeps_the_headers_of_a_login() -> None:
+    headers = {"RESTANTE_HEADERS": "X-Gate: open"}
+    assert remove_secrets(headers | {"RESTANTE_CALLBACK_SECRET": "s"}) == headers

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any, TextIO
 
 import click
 
+from restante_agent._internal.logs import print_text
+from restante_agent.callbacks.verifier import CREATE_SECRET, SECRET_VARIABLE
 from restante_agent.cli.options import Connection, option_with_default, pass_connection
 from restante_agent.cli.usage import SuggestingGroup
+from restante_agent.errors import ConfigurationError
+from restante_agent.protocol.network import parse_headers
 
+_TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
 project_option = click.option(
     "--project", required=True, help="A project in which the agent has the callback scope."
 )
@@ -20,7 +26,6 @@ def callback() -> None:
 
 
 @callback.command("register")
-@pass_connection
 @click.argument("endpoint")
 @click.option(
     "--project",
@@ -31,9 +36,21 @@ def callback() -> None:
 )
 @click.option(
     "--signing-secret-file",
-    required=True,
-    type=click.File(encoding="utf-8-sig", errors="replace"),
-    help="File whose first line is the secret with which the endpoint verifies deliveries.",
+    type=_TEXT_FILE,
+    help="File whose first line is the secret with which the endpoint verifies deliveries."
+    f" Default: {SECRET_VARIABLE}.",
+)
+@click.option(
+    "--timeout",
+    "timeout_seconds",
+    type=int,
+    help="Seconds that the endpoint may work on an event, from 1 to 600. Default: 60.",
+)
+@click.option(
+    "--headers-file",
+    type=_TEXT_FILE,
+    help="File of up to five `Name: value` lines for the endpoint's gateway, such as"
+    " Authorization, or - for stdin.",
 )
 @option_with_default(
     "--mode",
@@ -41,18 +58,38 @@ def callback() -> None:
     default="deliver",
     help="Whether to post the events, or only a notification that events are available.",
 )
+@pass_connection
 def register_callback(
-    connection: Connection, endpoint: str, signing_secret_file: TextIO, **options: Any
+    connection: Connection,
+    endpoint: str,
+    signing_secret_file: TextIO | None,
+    headers_file: TextIO | None,
+    **options: Any,
 ) -> None:
     """Register a callback. A tenant admin must then approve it.
 
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
     """
-    secret = signing_secret_file.readline().strip()
-    created = connection.client.callbacks.create(endpoint, secret, **options)
+    secret = _read_secret(signing_secret_file)
+    headers = parse_headers(headers_file.read(), "--headers-file") if headers_file else None
+    created = connection.client.callbacks.create(endpoint, secret, headers=headers, **options)
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
+    if created.status == "pending_approval" and not connection.as_json:
+        page = f"{connection.client.session.base_url}/callbacks/{created.callback_id}"
+        print_text(f"Next, a tenant admin must approve it at {page}")
+
+
+def _read_secret(file: TextIO | None) -> str:
+    secret = (file.readline() if file else os.environ.get(SECRET_VARIABLE, "")).strip()
+    if not secret:
+        raise ConfigurationError(
+            f"The callback's secret is missing or empty. Set {SECRET_VARIABLE} or pass"
+            " --signing-secret-file, and give the endpoint the same secret. To create one, run"
+            f" `{CREATE_SECRET}`."
+        )
+    return secret
 
 
 @callback.command("list")

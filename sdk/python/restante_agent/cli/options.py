@@ -67,7 +67,8 @@ report_option = click.option(
 pass_credentials_option = click.option(
     "--pass-credentials",
     is_flag=True,
-    help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
+    help="Let the command inherit RESTANTE_CLIENT_SECRET, RESTANTE_CALLBACK_SECRET and"
+    " RESTANTE_AGENT_KEY.",
 )
 idempotency_option = click.option(
     "--idempotency-key",

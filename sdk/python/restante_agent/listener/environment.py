@@ -160,4 +160,5 @@ def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:
     secrets = ("RESTANTE_CLIENT_SECRET", KEY_VARIABLE)
     if any(map(environ.get, secrets)):
         environ = remove_headers(environ)
-    return {name: value for name, value in environ.items() if name not in secrets}
+    removed = (*secrets, "RESTANTE_CALLBACK_SECRET")
+    return {name: value for name, value in environ.items() if name not in removed}

@@ -106,17 +106,25 @@ def find_route(base_url: str, proxy: str | None = None, ca_file: Path | str | No
 
 def read_headers(environ: Mapping[str, str]) -> dict[str, str]:
     """Parse RESTANTE_HEADERS. Raises ConfigurationError, which never contains a value."""
+    return parse_headers(environ.get(HEADERS_VARIABLE, ""), HEADERS_VARIABLE, _RESERVED_HEADER)
+
+
+def parse_headers(
+    text: str, source: str, reserved: re.Pattern[str] | None = None
+) -> dict[str, str]:
+    """Return the `Name: value` lines of a variable or a file, by lower-case name."""
     headers = {}
-    for number, line in enumerate(environ.get(HEADERS_VARIABLE, "").split("\n"), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
-        subject = f"Line {number} of {HEADERS_VARIABLE}"
+        subject = f"Line {number} of {source}"
         if (match := _HEADER.fullmatch(line.strip())) is None:
             raise ConfigurationError(
                 f"{subject} is not a header. Write one `Name: value` in ASCII on each line, with"
                 " real line breaks."
             )
-        if _RESERVED_HEADER.fullmatch(name := match[1].lower()):
+        name = match[1].lower()
+        if reserved and reserved.fullmatch(name):
             raise ConfigurationError(
                 f"{subject} sets {name}, which the protocol needs. Use another header."
             )
