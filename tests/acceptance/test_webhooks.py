@@ -15,7 +15,7 @@ from http_message_signatures import InvalidSignature
 from standardwebhooks import WebhookVerificationError
 
 from restante.callbacks.secrets import compute_challenge_response
-from restante_agent.webhook import Delivery, Receiver, VerificationError
+from restante_agent.callbacks import Message, VerificationError, Verifier
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
@@ -57,11 +57,11 @@ def verify_in_python(
         for what, other in tamper_with(delivery).items():
             with pytest.raises(InvalidSignature):
                 pytest.fail(f"{what}: {page['verify_by_key'](jwks, *parts(other))}")
-        receiver = Receiver(secrets, jwks=jwks)
-        expected = Delivery(delivery.headers["webhook-id"], json.loads(delivery.body))
-        assert receiver.receive(*parts(delivery)) == expected
+        verifier = Verifier(secrets=secrets, jwks=jwks)
+        expected = Message(delivery.headers["webhook-id"], json.loads(delivery.body))
+        assert verifier.verify(*parts(delivery)) == expected
         with pytest.raises(VerificationError, match="replay"):
-            receiver.receive(*parts(delivery))
+            verifier.verify(*parts(delivery))
 
 
 def parts(delivery: ReceivedRequest) -> tuple[Any, ...]:

@@ -13,8 +13,8 @@ from restante.egress.errors import CallFailed, FailureCause
 from restante.models.inbox import TimerEntry
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from restante_agent.webhook import Delivery, Receiver
-from restante_agent.webhook_adapters import handle_flask_request
+from restante_agent import Delivery
+from restante_agent.callbacks import Receiver
 from testkit.factories import make_tenant, pass_time
 from tests.blueprints.support.callbacks import SECRET, http, right
 from tests.progress.scenarios import Ending
@@ -62,8 +62,11 @@ class Endpoint:
 
     def use_sdk(self, handle: Callable[[Delivery], object]) -> None:
         """Answer deliveries with the guide's Flask application."""
-        app, receiver = Flask("endpoint"), Receiver([SECRET], clock=self._read_unix_time)
-        app.post("/", endpoint="hook")(lambda: handle_flask_request(receiver, request, handle))
+        app, receiver = (
+            Flask("endpoint"),
+            Receiver(handle, secrets=[SECRET], _clock=self._read_unix_time),
+        )
+        app.post("/", endpoint="hook")(lambda: receiver.handle_flask(request))
 
         def forward(_number: int) -> bytes:
             head, _, body = self.hooks.receiver.requests[-1].partition(b"\r\n\r\n")

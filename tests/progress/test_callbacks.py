@@ -9,8 +9,7 @@ import pytest
 
 from restante.callbacks.relay import run_in_order
 from restante.egress.errors import FailureCause
-from restante_agent import Outage
-from restante_agent.webhook import Delivery
+from restante_agent import Delivery, Outage
 from tests.blueprints.support.callbacks import http
 from tests.progress.endpoint import HOUR, MINUTE, TIMEOUT_SECONDS, Answer, Endpoint
 
@@ -259,7 +258,7 @@ def test_flaky_route_quarantines_nothing(endpoint: Endpoint, backends: str) -> N
 def test_exception_in_an_sdk_receiver_fails_the_attempt_at_once(
     endpoint: Endpoint, caplog: pytest.LogCaptureFixture
 ) -> None:
-    endpoint.use_sdk(lambda delivery: delivery.body["payload"]["customer"])
+    endpoint.use_sdk(lambda delivery: delivery.payload["customer"])
     endpoint.publish(max_attempts=1)
     endpoint.run(1)
     assert endpoint.list_states() == [("quarantined", 1)]
@@ -268,7 +267,7 @@ def test_exception_in_an_sdk_receiver_fails_the_attempt_at_once(
 
 def test_event_that_always_reports_an_outage_waits_alone(endpoint: Endpoint) -> None:
     def handle(delivery: Delivery) -> None:
-        if delivery.body["payload"]["number"] == 0:
+        if delivery.payload["number"] == 0:
             raise Outage("The provider is down.", seconds=600)
 
     endpoint.use_sdk(handle)

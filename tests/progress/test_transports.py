@@ -8,14 +8,21 @@ from pathlib import Path
 import pytest
 
 from restante.egress.errors import FailureCause
-from restante_agent import Outage
 from restante_agent.outbox import relay
-from restante_agent.webhook import Delivery
+from testkit.waiting import wait_until
 from tests.progress.endpoint import HOUR, Answer, Endpoint
+from tests.progress.handler import handle
 from tests.progress.outbox import run_relay
-from tests.progress.scenarios import SCENARIOS, Ending, Response, Service
-from tests.progress.workers import PROGRAMS, run_worker
-from tests.sdk.real_server import Server
+from tests.progress.receivers import RECEIVERS, CallbackServer
+from tests.progress.scenarios import SCENARIOS, Ending, Response, Scenario, Service
+from tests.progress.workers import (
+    PATIENCE_SECONDS,
+    PROGRAMS,
+    VERBS,
+    run_worker,
+    serve_service,
+    start_agent,
+)
 
 
 @pytest.fixture(params=SCENARIOS)
@@ -24,8 +31,8 @@ def service(request: pytest.FixtureRequest) -> Service:
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    started = Server(tmp_path_factory.mktemp("progress"))
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CallbackServer]:
+    started = CallbackServer(tmp_path_factory.mktemp("progress"))
     yield started
     started.served.kill()
 
@@ -58,13 +65,43 @@ def assert_progress(service: Service, endings: list[Ending]) -> None:
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_worker_keeps_healthy_events_moving(
-    program: str, service: Service, server: Server, tmp_path: Path
+    program: str, service: Service, server: CallbackServer, tmp_path: Path
 ) -> None:
     assert_progress(service, run_worker(program, service, server, tmp_path))
 
 
+@pytest.mark.long_simulation(reason="A callback pauses for up to a minute on the real clock.")
+@pytest.mark.parametrize("program", ["fastapi_receiver.py", "receiver.mjs"])
+def test_real_receiver_keeps_healthy_events_moving(
+    program: str, service: Service, server: CallbackServer, tmp_path: Path
+) -> None:
+    assert_progress(service, run_worker(program, service, server, tmp_path))
+
+
+@pytest.mark.parametrize("program", ["thread_worker.py", "worker.mjs", *RECEIVERS])
+def test_same_handler_returns_fails_and_asks_as_a_worker_and_as_a_receiver(
+    program: str, server: CallbackServer, tmp_path: Path
+) -> None:
+    account = server.agent(*VERBS)
+    service = Service(Scenario([Response.OK, Response.ERROR, Response.OK]))
+    with server.agent().client() as peer, serve_service(service) as url:
+        good, bad, asking = (
+            peer.publish(account.client_id, payload, max_attempts=1).event_id
+            for payload in ({}, {}, {"ask": peer.agent_id})
+        )
+        with start_agent(program, server, account, tmp_path, url):
+            (question,) = wait_until(lambda: peer.claim().events, "the question")
+            assert question.causation_id == asking
+            assert peer.receipts.get(asking).progress == {"step": "asking"}
+            peer.ack(question.event_id, question.claim_generation, result="yes")
+            assert peer.wait_for_result(asking, timeout=PATIENCE_SECONDS) == "yes"
+            assert peer.wait_for_result(good, timeout=PATIENCE_SECONDS) == 404
+            assert peer.receipts.get(bad, wait_seconds=30).status == "quarantined"
+    print(server.command.json("quarantine", "show", bad, "--tenant", server.tenant))
+
+
 def test_outbox_relay_keeps_healthy_rows_moving(
-    service: Service, server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    service: Service, server: CallbackServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(relay, "MAX_BACKOFF_SECONDS", 0.001)
     assert_progress(service, run_relay(service, server, tmp_path))
@@ -84,19 +121,17 @@ def test_callback_keeps_healthy_events_moving(service: Service, endpoint: Endpoi
     assert_progress(service, endpoint.list_endings())
 
 
-def test_sdk_receiver_keeps_healthy_events_moving(service: Service, endpoint: Endpoint) -> None:
-    def handle(delivery: Delivery) -> None:
-        response = service.call(delivery.body["payload"]["number"])
-        if response in (Response.DOWN, Response.LIMITED):
-            raise Outage(response)
-        if response is Response.ERROR:
-            raise KeyError(response)
-
+def test_sdk_receiver_keeps_healthy_events_moving(
+    service: Service, endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def respond_or_time_out(number: int) -> Answer:
         response = respond(number)
         return FailureCause.TIMEOUT if service.calls[-1][1] is Response.SLOW else response
 
     endpoint.use_sdk(handle)
     respond, endpoint.handle = endpoint.handle, respond_or_time_out
-    endpoint.run(2 * HOUR)
+    service.has_finished.set()  # A slow call takes only simulated time.
+    with serve_service(service) as url:
+        monkeypatch.setenv("SERVICE_URL", url)
+        endpoint.run(2 * HOUR)
     assert_progress(service, endpoint.list_endings())

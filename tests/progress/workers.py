@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,28 +14,23 @@ from restante_agent import Publication
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
+from tests.progress.receivers import RECEIVERS, CallbackServer
 from tests.progress.scenarios import Ending, Response, Service
-from tests.sdk.real_server import PROJECT, Server
+from tests.sdk.real_server import PROJECT, Account
 from tests.sdk_js.node_tests import with_package
 from tests.support.npm import node
 
 PATIENCE_SECONDS = 120
+VERBS = ("read", "claim", "publish", "callback")
 
 _SHORT_WAITS = """
 from restante_agent.worker import outage
 outage.FIRST_WAIT_SECONDS = 0.05
 """
 _PYTHON_HANDLER = """
-import asyncio, os, urllib.request
-from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Outage
-
-def handle(delivery):
-    url = f"{os.environ['SERVICE_URL']}/{delivery.event.sequence_number}"
-    response = urllib.request.urlopen(url).read().decode()
-    if response in ("down", "limited"):
-        raise Outage(response)
-    if response != "ok":
-        raise KeyError(response)
+import asyncio
+from handler import handle
+from restante_agent import Agent, AsyncAgent, AsyncClient, Client
 """
 _THREADS = """
 Agent(Client(), handle, concurrency=2).run()
@@ -57,13 +53,8 @@ case $(curl -sS "$SERVICE_URL/$RESTANTE_SEQUENCE_NUMBER") in
 esac
 """
 _JAVASCRIPT = """
-import { Agent, Client, Outage } from "restante-agent";
-
-async function handle({ event }) {
-  const response = await (await fetch(`${process.env.SERVICE_URL}/${event.sequence_number}`)).text();
-  if (["down", "limited"].includes(response)) throw new Outage(response, 1);
-  if (response !== "ok") throw new Error(response);
-}
+import { Agent, Client } from "restante-agent";
+import { handle } from "./handler.mjs";
 
 await new Agent(new Client(), handle, { concurrency: 2 }).run();
 """
@@ -75,13 +66,33 @@ PROGRAMS = {
 }
 
 
-def run_worker(program: str, service: Service, server: Server, folder: Path) -> list[Ending]:
-    """Publish the scenario's events, and run one of `PROGRAMS` until all of them have ended."""
-    scenario, account = service.scenario, server.agent()
-    (with_package(folder) / program).write_text(PROGRAMS[program])
+@contextmanager
+def start_agent(
+    program: str, server: CallbackServer, account: Account, folder: Path, service_url: str
+) -> Iterator[Process]:
+    """Run one of `PROGRAMS` or `RECEIVERS`. Those of one language import the same handler file."""
+    (with_package(folder) / program).write_text((PROGRAMS | RECEIVERS)[program])
     (folder / "handle.sh").write_text(_SHELL_HANDLER)
+    for handler in Path(__file__).parent.glob("handler.*"):
+        shutil.copy(handler, folder)
     interpreter = sys.executable if program.endswith(".py") else skip_if_unavailable(node)
-    with account.client() as client, _serve(service) as url:
+    variables = account.environment(folder / "state") | server.receiver_variables
+    variables["SERVICE_URL"] = service_url
+    process = Process([interpreter, program], log=folder / "log", env=variables, cwd=folder)
+    try:
+        if program in RECEIVERS:
+            server.connect_receiver(process, variables)
+        yield process
+    finally:
+        process.kill_group()
+
+
+def run_worker(
+    program: str, service: Service, server: CallbackServer, folder: Path
+) -> list[Ending]:
+    """Publish the scenario's events, and run an agent until all of them have ended."""
+    scenario, account = service.scenario, server.agent(*VERBS)
+    with account.client() as client, serve_service(service) as url:
         for number in range(len(scenario.events)):
             event = Publication(
                 recipients=account.client_id,
@@ -100,19 +111,15 @@ def run_worker(program: str, service: Service, server: Server, folder: Path) -> 
             statuses = {event.status for event in client.events.list(0, limit=100).events}
             return statuses <= {"completed", "quarantined"}
 
-        variables = account.environment(folder / "state") | {"SERVICE_URL": url}
-        worker = Process([interpreter, program], log=folder / "log", env=variables, cwd=folder)
-        try:
+        with start_agent(program, server, account, folder, url) as worker:
             wait_until(have_ended, "every event to end", timeout_seconds=PATIENCE_SECONDS)
-        finally:
-            worker.kill_group()
         events = client.events.list(0, limit=100).events
         receipts = [client.receipts.get(event.event_id) for event in events]
         return [Ending(r.status, r.attempts, r.last_error) for r in receipts]
 
 
 @contextmanager
-def _serve(service: Service) -> Iterator[str]:
+def serve_service(service: Service) -> Iterator[str]:
     """Serve `GET /SEQUENCE_NUMBER`, and yield the base URL."""
 
     class Handler(BaseHTTPRequestHandler):

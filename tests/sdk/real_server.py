@@ -114,7 +114,7 @@ class Server:
 
     @cached_property
     def _administrator(self) -> Account:
-        return self.service("tenant:agents:write", "tenant:grants:write")
+        return self.service("tenant:agents:write", "tenant:grants:write", "tenant:callbacks:write")
 
     def service(self, *scopes: str) -> Account:
         self._count += 1

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from restante_agent import Agent, AsyncAgent, AsyncClient, Client, ConfigurationError, Reader
+from restante_agent.callbacks import Receiver
 from restante_agent.listener.processes import check_command, parse_command
-from restante_agent.webhook import Receiver
-from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from tests.sdk.agents import make_agent, noop_handler
 from tests.sdk.conftest import BASE
 from tests.sdk.fake_responses import AGENT, SECRET
@@ -22,7 +21,6 @@ from tests.sdk.fake_server import FakeServer
 pytestmark = pytest.mark.quick
 
 CLIENT, ASYNC_CLIENT = Client(BASE, AGENT, SECRET), AsyncClient(BASE, AGENT, SECRET)
-RECEIVER = Receiver(["secret"])
 
 
 async def coroutine(*_: object) -> None:
@@ -57,10 +55,9 @@ class AsyncCallable:
         (AsyncAgent, (ASYNC_CLIENT, async_generator), {}, "generator"),
         (AsyncAgent, (CLIENT, coroutine), {}, "with AsyncClient"),
         (Reader, (ASYNC_CLIENT,), {}, "with Client"),
-        (Receiver, (["secret"], coroutine), {}, "jwks is an async"),
-        (AsgiReceiver, (RECEIVER, generator), {}, "generator"),
-        (AsgiReceiver, (RECEIVER, coroutine), {"client": CLIENT}, "with AsyncClient"),
-        (handle_flask_request, (RECEIVER, None, coroutine), {}, "Use AsgiReceiver"),
+        (Receiver, (coroutine,), {"secrets": ["secret"], "jwks": coroutine}, "jwks is an async"),
+        (Receiver, (generator,), {"secrets": ["secret"]}, "generator"),
+        (Receiver, (coroutine,), {"secrets": ["secret"], "client": "agt_1"}, "with Client"),
     ],
 )
 def test_wrong_argument_is_rejected(

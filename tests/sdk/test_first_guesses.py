@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import json
 import pickle
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -27,11 +26,9 @@ from restante_agent import (
     Reject,
     Release,
     Turn,
-    webhook,
 )
 from restante_agent.resources import Calls
 from restante_agent.types import PublishedEvent, PublishResult, Settlement
-from restante_agent.webhook_adapters import AsgiReceiver
 from restante_agent.worker.actions import (
     action_for_error,
     action_for_result,
@@ -39,11 +36,10 @@ from restante_agent.worker.actions import (
     remove_trace,
 )
 from tests.sdk.agents import make_agent, make_delivery
+from tests.sdk.callbacks.requests import deliver
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer
-from tests.sdk.test_webhook import BODY, fields
-from tests.sdk.test_webhook_adapters import URL, asgi, receiver
 
 Guess = Callable[[Any], Any]
 
@@ -156,7 +152,7 @@ def test_success_must_be_returned_because_raising_rolls_back_the_work(
     assert not summary.acked
     assert "must derive from BaseException" in caplog.text
     caplog.clear()
-    assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL))[0] == 422
+    assert deliver(handle).status_code == 422
     assert "must derive from BaseException" in caplog.text
     assert action_for_result(make_delivery(), kind) == action_for_result(make_delivery(), kind())
 
@@ -217,7 +213,7 @@ def test_outcome_beside_an_error_fails_the_attempt(server: FakeServer, tmp_path:
         raise BaseExceptionGroup("tasks", [Reject(), OSError()])
 
     assert handle_first_delivery(server, tmp_path, work).failed == 1
-    assert asgi(AsgiReceiver(receiver(), lambda _: work()), BODY, fields(URL))[0] == 422
+    assert deliver(lambda _: work()).status_code == 422
 
 
 @pytest.mark.parametrize("is_raised", [True, False])
@@ -233,23 +229,10 @@ def test_caught_outcome_is_logged(
         await asyncio.gather(asyncio.to_thread(call_tool), return_exceptions=True)
 
     assert handle_first_delivery(server, tmp_path, work).acked == 1
-    assert asgi(AsgiReceiver(receiver(), lambda _: work()), BODY, fields(URL))[0] == 204
+    assert deliver(lambda _: work()).status_code == 200
     assert sum("outcome=Reject" in message for message in caplog.messages) == (
         2 if is_raised else 0
     )
-
-
-def test_webhook_handler_follows_the_same_rules() -> None:
-    def reject(_: object) -> None:
-        raise Reject
-
-    assert asgi(AsgiReceiver(receiver(), lambda _: Outage), BODY, fields(URL))[0] == 503
-    with pytest.raises(ConfigurationError, match="Pass client="):
-        asgi(AsgiReceiver(receiver(), reject), BODY, fields(URL))
-    delivery: Any = webhook.Delivery("evt_1", json.loads(BODY))
-    assert delivery.payload == delivery.body["payload"]
-    with pytest.raises(AttributeError, match=r"delivery\.body"):
-        _ = delivery.event
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ REMOTE = "inbox.example"
 PYTHON = """
 import anyio, os
 from restante_agent import AsyncClient, Client
-from restante_agent.webhook import make_key_fetcher
+from restante_agent.callbacks import make_key_fetcher
 
 async def main():
     async with AsyncClient() as client:

@@ -32,8 +32,8 @@ def test_traces_fit_and_are_sent_unless_turned_off(
         return operation, fields
 
     sent: list[dict[str, Any]] = []
-    encode = leases._encode_settlement
-    monkeypatch.setattr(leases, "_encode_settlement", record)
+    encode = leases.encode_settlement
+    monkeypatch.setattr(leases, "encode_settlement", record)
     account = real_server.agent()
     once: dict[str, Any] = {
         "recipients": [account.client_id],

@@ -15,7 +15,6 @@ from unittest.mock import Mock, patch
 
 import anyio
 import pytest
-from flask import Flask, request
 from pydantic import BaseModel
 
 import restante_agent as sdk
@@ -23,15 +22,13 @@ from restante.inbox.runs import load_runs
 from restante_agent import _json
 from restante_agent._json import MAX_DEPTH
 from restante_agent.resources import Calls
-from restante_agent.webhook import Delivery as WebhookDelivery
-from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
 from restante_agent.worker import journal
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
 from testkit.waiting import wait_until
+from tests.sdk.callbacks.requests import Post, deliver, post_to_asgi, post_to_flask
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
-from tests.sdk.test_webhook_adapters import asgi
 from tests.sdk_js.node_tests import run_program, with_package
 
 INVALID, TOO_LARGE = "result_invalid", "result_too_large"
@@ -289,59 +286,40 @@ def test_ack_command_stores_or_rejects(
         assert (done.returncode, outcome(client, event_id)) == (code, TOO_LARGE if code else "")
 
 
-@pytest.mark.parametrize(("result", "expected"), [([], []), (sdk.Ack(200), 200), ({1}, INVALID)])
-def test_webhook_handler_result_is_stored_or_rejected(
-    real_server: Server, result: Any, expected: Any
-) -> None:
-    with real_server.agent().client() as client, Flask("t").test_request_context(data=b"{}"):
-        (event_id,) = publish(client)
-        receiver = Mock()
-        receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
-        with pytest.raises(sdk.ConfigurationError, match="Pass client="):
-            handle_flask_request(receiver, request, lambda _: result)
-        assert handle_flask_request(receiver, request, lambda _: result, client=client)[1] == 202
-        assert outcome(client, event_id) == expected
-
-
-@pytest.mark.parametrize("adapter", ["flask", "asgi"])
+@pytest.mark.parametrize("post", [post_to_flask, post_to_asgi])
+@pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(
-    ("returned", "expected"),
+    ("turn", "expected"),
     [
-        ({"a": 1}, ("completed", {"a": 1})),
-        ("x" * OVER_PAYLOAD_LIMIT, ("quarantined", None)),
-        (sdk.Reject("no"), ("quarantined", None)),
-        (sdk.AskFailed("unroutable", "loop", event_id=None), ("quarantined", None)),
-        (sdk.Release(delay_seconds=60), ("pending", None)),
-        (sdk.AttemptFailed("down"), ("pending", None)),
         (sdk.Turn(ack="done", memory={"key": 1}), ("completed", "done")),
-        (sdk.Turn(ack="done", memory={"key": {1}}), ("pending", None)),
+        (sdk.Turn(ack="x" * OVER_PAYLOAD_LIMIT), ("quarantined", None)),
+        (sdk.Turn(release=sdk.Outage("down")), ("pending", None)),
     ],
-    ids=["result", "too-large", "reject", "loop", "release", "failure", "turn", "invalid-turn"],
 )
-def test_webhook_handler_settles_through_the_client(
-    real_server: Server, adapter: str, returned: Any, expected: Any
+def test_receiver_sends_a_turn_through_the_client(
+    real_server: Server, post: Post, turn: sdk.Turn, expected: Any, *, is_async: bool
 ) -> None:
     account = real_server.agent("read", "claim", "publish", "memory")
-    with account.client() as client, Flask("t").test_request_context(data=b"{}"):
+    with account.client() as client:
         (event_id,) = publish(client)
-        receiver = Mock()
-        receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
-
-        def handle(_: object) -> Any:
-            if isinstance(returned, BaseException):
-                raise returned
-            return returned
-
-        async def app(*arguments: Any) -> None:
-            async with account.async_client() as settler:
-                await AsgiReceiver(receiver, handle, client=settler)(*arguments)
-
-        if adapter == "flask":
-            status = handle_flask_request(receiver, request, handle, client=client)[1]
-        else:
-            status, _ = asgi(app, b"{}", {})
+        settler = account.async_client() if is_async else client
+        response = deliver(lambda _: turn, post, client.claim().events[0].raw, client=settler)
         receipt = client.receipts.get(event_id)
-    assert (status, receipt.status, receipt.result) == (202, *expected)
+    assert (response.status_code, receipt.status, receipt.result) == (202, *expected)
+
+
+@pytest.mark.parametrize("asks", [False, True])
+def test_receiver_tells_wrong_credentials_from_an_ended_lease(
+    real_server: Server, *, asks: bool
+) -> None:
+    with real_server.agent().client() as client, real_server.agent().client() as other:
+        action = sdk.Ask(other.agent_id, {}) if asks else sdk.Turn()
+        publish(client)
+        (event,) = client.claim().events
+        refused = deliver(lambda _: action, event=event.raw, client=other)
+        assert refused.json()["error"]["code"] == "credentials_required"
+        client.release(event.event_id, event.claim_generation)
+        assert deliver(lambda _: action, event=event.raw, client=client).status_code == 202
 
 
 @pytest.mark.slow

@@ -68,4 +68,8 @@ async def _send(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> N
 
 
 def _has_lease_ended(error: errors.RestanteError) -> bool:
-    return isinstance(error, errors.StaleClaim | errors.TurnConflict)
+    """Return whether the claim is stale. With another agent's credentials, it is not found."""
+    if isinstance(error, errors.TurnConflict):
+        problems = (item.get("problem") or {} for item in error.failures)
+        return any(str(problem.get("type")).endswith("stale-claim") for problem in problems)
+    return isinstance(error, errors.StaleClaim)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from queue import SimpleQueue
 from threading import Thread
 from typing import Any, Protocol, TypeVar
 
@@ -45,7 +46,10 @@ class BlockingRuntime:
         return function(*args)
 
     async def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(coroutine, _shared_loop.get()).result()
+        # `run_coroutine_threadsafe` would drop the stack trace of a TimeoutError.
+        loop, finished = _shared_loop.get(), SimpleQueue[asyncio.Task[T]]()
+        loop.call_soon_threadsafe(lambda: loop.create_task(coroutine).add_done_callback(finished.put))
+        return finished.get().result()
 
 
 def _start_loop() -> asyncio.AbstractEventLoop:

@@ -22,6 +22,7 @@ from urllib.parse import urlsplit
 
 from cryptography.exceptions import InvalidSignature
 
+from restante_agent import _json
 from restante_agent._internal.checks import check_blocking_function, hide_private_parameters
 from restante_agent._internal.process_state import ProcessLock
 from restante_agent.auth.signing import content_digest, signature_base
@@ -238,6 +239,6 @@ def _decode_secret(secret: str) -> bytes:
 
 def _parse_object(body: bytes) -> dict[str, Any]:
     with suppress(ValueError, RecursionError):
-        if isinstance(message := json.loads(body), dict):
+        if isinstance(message := _json.loads(body), dict):
             return message
     raise VerificationError("The body is not a JSON object.")

@@ -17,7 +17,7 @@ from restante.callbacks.challenger import Challenger
 from restante.callbacks.manual import BURST
 from restante.callbacks.scheduler import Capacity
 from restante.models.callbacks import Callback
-from restante_agent.webhook import ChallengeResponse, Receiver
+from restante_agent.callbacks import ChallengeResponse, Verifier
 from tests.blueprints.agents.test_callback_attempts import make_relay, run_relay_once
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
@@ -61,8 +61,8 @@ def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(
     head, _, body = request.partition(b"\r\n\r\n")
     headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n")[1:])
     assert Webhook(SECRET).verify(body, headers)["type"] == "callback_test"
-    receiver = Receiver([SECRET], jwks=world.client.get("/oauth/jwks.json").json)
-    assert isinstance(receiver.receive("POST", server.url, headers, body), ChallengeResponse)
+    verifier = Verifier(secrets=[SECRET], jwks=world.client.get("/oauth/jwks.json").json)
+    assert isinstance(verifier.verify("POST", server.url, headers, body), ChallengeResponse)
     event = setup.agent.get(f"A/inbox/{event_id}").json
     assert (event["status"], event["attempts"]) == ("pending", 0)
     assert actions(world).count(("callback.test", "done")) == 2
@@ -158,4 +158,4 @@ def test_sdk_passes_an_event_with_the_test_type_to_the_handler(setup: CallbackSe
     run_relay_once(setup.outside)
     head, _, body = setup.outside.receiver.requests[-1].partition(b"\r\n\r\n")
     headers = dict(line.split(": ", 1) for line in head.decode().split("\r\n")[1:])
-    assert Receiver([SECRET]).receive("POST", "", headers, body).body == json.loads(body)
+    assert Verifier(secrets=[SECRET]).verify("POST", "", headers, body).body == json.loads(body)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -15,7 +14,8 @@ from restante.callbacks.challenge import new_challenge
 from restante.callbacks.secrets import compute_challenge_response
 from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
-from restante_agent.webhook import ChallengeResponse, Delivery, Receiver, VerificationError
+from restante_agent import ConfigurationError
+from restante_agent.callbacks import ChallengeResponse, Message, VerificationError, Verifier
 
 pytestmark = pytest.mark.quick
 
@@ -28,8 +28,8 @@ URL = "https://hooks.example.com:8443/hook/%7e?from=restante"
 BODY = b'{"event_id":"evt_1","payload":{"type":"t"}}'
 
 
-def receiver(*secrets: str, now: float = SECONDS) -> Receiver:
-    return Receiver(secrets or (NEW,), jwks=JWKS, clock=lambda: now)
+def make_verifier(*secrets: str, now: float = SECONDS) -> Verifier:
+    return Verifier(secrets=secrets or (NEW,), jwks=JWKS, _clock=lambda: now)
 
 
 def fields(url: str = URL, body: bytes = BODY) -> dict[str, str]:
@@ -40,13 +40,15 @@ def fields(url: str = URL, body: bytes = BODY) -> dict[str, str]:
 @pytest.mark.parametrize("url", [URL, "https://hooks.example.com/", "https://hooks.example.com/?"])
 @pytest.mark.parametrize("secret", [NEW, OLD])
 def test_delivery_verifies_with_either_secret(url: str, secret: str) -> None:
-    delivery = receiver(secret).receive("POST", url, fields(url), BODY)
-    assert delivery == Delivery("evt_1", json.loads(BODY))
+    delivery = make_verifier(secret).verify("POST", url, fields(url), BODY)
+    assert delivery == Message("evt_1", json.loads(BODY))
 
 
 def test_challenge_is_answered_with_the_newest_secret() -> None:
     challenge_request = new_challenge(bytes(16), url=URL, secret=NEW, now=NOW)
-    answer = receiver(NEW, OLD).receive("POST", URL, {"Content-Type": "x"}, challenge_request.body)
+    answer = make_verifier(NEW, OLD).verify(
+        "POST", URL, {"Content-Type": "x"}, challenge_request.body
+    )
     assert isinstance(answer, ChallengeResponse)
     assert json.loads(answer.body) == {
         "challenge_response": compute_challenge_response(NEW, challenge_request.token)
@@ -58,39 +60,39 @@ def test_malformed_challenge_gets_no_mac(challenge: str | None) -> None:
     """The MAC of `id.timestamp.body` would be a valid delivery signature."""
     body = json.dumps({"type": "callback_challenge", "challenge": challenge}).encode()
     with pytest.raises(VerificationError, match="challenge"):
-        receiver().receive("POST", URL, {}, body)
+        make_verifier().verify("POST", URL, {}, body)
 
 
 @pytest.mark.parametrize("jwks", [JWKS, None], ids=["both", "secret only"])
 def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
     now = [SECONDS]
-    verifier, headers = Receiver([NEW, OLD], jwks=jwks, clock=lambda: now[0]), fields()
-    verifier.receive("POST", URL, headers, BODY)
+    verifier, headers = Verifier(secrets=[NEW, OLD], jwks=jwks, _clock=lambda: now[0]), fields()
+    verifier.verify("POST", URL, headers, BODY)
     original = headers["webhook-signature"]
     for signature in (original, f"{original} v1,AAAA", " ".join(reversed(original.split(" ")))):
         now[0] += 100
         with pytest.raises(VerificationError, match="replay"):
-            verifier.receive("POST", URL, {**headers, "webhook-signature": signature}, BODY)
+            verifier.verify("POST", URL, {**headers, "webhook-signature": signature}, BODY)
     if jwks is not None:
         now[0] = SECONDS
-        assert verifier.receive("POST", URL, fields(), BODY).id == "evt_1"  # type: ignore[union-attr]  # a retry has a new signature
+        assert verifier.verify("POST", URL, fields(), BODY).id == "evt_1"  # type: ignore[union-attr]  # a retry has a new signature
 
 
 def test_keys_are_refetched_when_stale_or_unknown() -> None:
     now, key_sets = [SECONDS - 25], [{"keys": []}, JWKS, {"keys": []}]
-    verifier = Receiver([NEW], jwks=lambda: key_sets.pop(0), clock=lambda: now[0])
+    verifier = Verifier(secrets=[NEW], jwks=lambda: key_sets.pop(0), _clock=lambda: now[0])
     rejected = pytest.raises(VerificationError, match="key is unknown")
     with rejected:
-        verifier.receive("POST", URL, fields(), BODY)
+        verifier.verify("POST", URL, fields(), BODY)
     with rejected:  # The keys are not fetched again within ten seconds.
-        verifier.receive("POST", URL, fields(), BODY)
+        verifier.verify("POST", URL, fields(), BODY)
     now[0] += 10
-    assert verifier.receive("POST", URL, fields(), BODY)
+    assert verifier.verify("POST", URL, fields(), BODY)
     now[0] += 299
-    assert verifier.receive("POST", URL, fields(), BODY)
+    assert verifier.verify("POST", URL, fields(), BODY)
     now[0] += 1
     with rejected:  # The server has removed the key.
-        verifier.receive("POST", URL, fields(), BODY)
+        verifier.verify("POST", URL, fields(), BODY)
 
 
 @pytest.mark.parametrize(
@@ -109,13 +111,13 @@ def test_tampered_signature_is_rejected(name: str, old: str, new: str) -> None:
     headers = fields()
     headers[name] = headers[name].replace(old, new, 1)
     with pytest.raises(VerificationError):
-        receiver().receive("POST", URL, headers, BODY)
+        make_verifier().verify("POST", URL, headers, BODY)
 
 
-@pytest.mark.parametrize("secrets", [[], "one text", ["whsec_?"]])
-def test_invalid_secrets_raise_value_error(secrets: Any) -> None:
-    with pytest.raises(ValueError, match="secret"):
-        Receiver(secrets)
+@pytest.mark.parametrize("secrets", [[], "one text", ["whsec_?"], [""], ["whsec_"]])
+def test_invalid_secrets_are_refused(secrets: Any) -> None:
+    with pytest.raises(ConfigurationError, match="secret"):
+        Verifier(secrets=secrets)
 
 
 @pytest.mark.parametrize(
@@ -133,7 +135,7 @@ def test_invalid_secrets_raise_value_error(secrets: Any) -> None:
 )
 def test_tampered_request_is_rejected(method: str, url: str, body: bytes) -> None:
     with pytest.raises(VerificationError):
-        receiver().receive(method, url, fields(), body)
+        make_verifier().verify(method, url, fields(), body)
 
 
 @pytest.mark.parametrize("name", [name for name in fields() if name != "Content-Type"])
@@ -141,23 +143,25 @@ def test_missing_or_invalid_header_is_rejected(name: str) -> None:
     headers = fields()
     del headers[name]
     with pytest.raises(VerificationError):
-        receiver().receive("POST", URL, headers, BODY)
+        make_verifier().verify("POST", URL, headers, BODY)
     with pytest.raises(VerificationError):
-        receiver().receive("POST", URL, {**fields(), name: "x"}, BODY)
+        make_verifier().verify("POST", URL, {**fields(), name: "x"}, BODY)
 
 
 @pytest.mark.parametrize("age", [-400, 301, 100_000])
 def test_old_or_future_delivery_is_rejected(age: float) -> None:
     with pytest.raises(VerificationError):
-        receiver(now=SECONDS + age).receive("POST", URL, fields(), BODY)
+        make_verifier(now=SECONDS + age).verify("POST", URL, fields(), BODY)
 
 
 def test_wrong_secret_or_key_is_rejected() -> None:
     with pytest.raises(VerificationError):
-        receiver("whsec_" + b64encode(bytes(32)).decode()).receive("POST", URL, fields(), BODY)
+        make_verifier("whsec_" + b64encode(bytes(32)).decode()).verify("POST", URL, fields(), BODY)
     other_keys = {
         "keys": [{**OKPKey.generate_key("Ed25519").as_dict(private=False), "kid": "kid-1"}]
     }
     for jwks in (other_keys, {"keys": []}):
         with pytest.raises(VerificationError):
-            replace(receiver(), jwks=jwks).receive("POST", URL, fields(), BODY)
+            Verifier(secrets=[NEW], jwks=jwks, _clock=lambda: SECONDS).verify(
+                "POST", URL, fields(), BODY
+            )
