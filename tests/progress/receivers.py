@@ -8,7 +8,10 @@ from pathlib import Path
 
 import trustme
 from click.testing import CliRunner
+from sqlalchemy import select
 
+from restante.ids import Prefix, decode_id
+from restante.models.inbox import EventFailure
 from restante_agent.cli.main import main
 from testkit.ports import free_port
 from testkit.processes import Process
@@ -71,6 +74,13 @@ class CallbackServer(Server):
         super().__init__(
             folder, RESTANTE_EGRESS_ALLOW=f"localhost:{self._port}", RESTANTE_EGRESS_CA_FILE=ca_file
         )
+
+    def read_trace(self, event_id: str) -> str:
+        """Return an event's stack trace, which only the console shows."""
+        query = select(EventFailure.trace).filter_by(event_id=decode_id(Prefix.EVENT, event_id))
+        trace = self._database.run(lambda session: session.scalar(query))
+        self._database.engine.dispose()
+        return trace or ""
 
     def connect_receiver(self, receiver: Process, variables: Mapping[str, str]) -> None:
         """Wait for a receiver, register it with its own environment, and approve it."""

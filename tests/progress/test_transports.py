@@ -97,7 +97,10 @@ def test_same_handler_returns_fails_and_asks_as_a_worker_and_as_a_receiver(
             assert peer.wait_for_result(asking, timeout=PATIENCE_SECONDS) == "yes"
             assert peer.wait_for_result(good, timeout=PATIENCE_SECONDS) == 404
             assert peer.receipts.get(bad, wait_seconds=30).status == "quarantined"
-    print(server.command.json("quarantine", "show", bad, "--tenant", server.tenant))
+    code = "KeyError" if program.endswith(".py") else "RangeError"
+    quarantined = server.command.json("quarantine", "show", bad, "--tenant", server.tenant)
+    assert quarantined["last_error"]["code"] == code
+    assert f"handler{Path(program).suffix}" in server.read_trace(bad)
 
 
 def test_outbox_relay_keeps_healthy_rows_moving(

@@ -42,7 +42,7 @@ def respond_to_flask(request: Any, respond: Callable[..., Response]) -> Response
 
 
 class AsgiApplication:
-    """An ASGI application. It is an object, because Starlette treats a function as a view."""
+    """An ASGI application. It is an object, because FastAPI treats a function as a view."""
 
     def __init__(self, respond: Callable[[Request], Awaitable[Response]]) -> None:
         self._respond = respond

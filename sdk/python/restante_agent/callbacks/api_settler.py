@@ -31,7 +31,8 @@ class ApiSettler:
         """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
         name, event_id = type(action).__name__, delivery.event.event_id
         try:
-            client = self._client = self._client or await runtime.call(Client)
+            client: Client | AsyncClient = self._client or await runtime.call(Client)
+            self._client = client
             if isinstance(client, AsyncClient):
                 await runtime.wait(_send(client, delivery, action))
             else:

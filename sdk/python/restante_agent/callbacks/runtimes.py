@@ -48,7 +48,9 @@ class BlockingRuntime:
     async def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
         # `run_coroutine_threadsafe` would drop the stack trace of a TimeoutError.
         loop, finished = _shared_loop.get(), SimpleQueue[asyncio.Task[T]]()
-        loop.call_soon_threadsafe(lambda: loop.create_task(coroutine).add_done_callback(finished.put))
+        loop.call_soon_threadsafe(
+            lambda: loop.create_task(coroutine).add_done_callback(finished.put)
+        )
         return finished.get().result()
 
 

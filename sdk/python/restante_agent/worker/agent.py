@@ -379,7 +379,10 @@ def get_call_soon() -> Callable[[Callable[[], None]], Any]:
     """Return a function with which any thread can schedule a call on the running event loop."""
     # Unlike `anyio.from_thread`, these do not block. The loop may be waiting for the caller.
     loop: Any = anyio.lowlevel.current_token().native_token  # of asyncio or Trio
-    return getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
+    call_soon: Callable[..., Any] = (
+        getattr(loop, "call_soon_threadsafe", None) or loop.run_sync_soon
+    )
+    return call_soon
 
 
 def _call_in_new_context(handler: Callable[[Delivery], object], delivery: WorkerDelivery) -> object:
