@@ -73,9 +73,13 @@ def test_worker_keeps_healthy_events_moving(
 @pytest.mark.long_simulation(reason="A callback pauses for up to a minute on the real clock.")
 @pytest.mark.parametrize("program", ["fastapi_receiver.py", "receiver.mjs"])
 def test_real_receiver_keeps_healthy_events_moving(
-    program: str, service: Service, server: CallbackServer, tmp_path: Path
+    program: str, service: Service, tmp_path: Path
 ) -> None:
-    assert_progress(service, run_worker(program, service, server, tmp_path))
+    server = CallbackServer(tmp_path)  # A shared server would reach its limit of challenges.
+    try:
+        assert_progress(service, run_worker(program, service, server, tmp_path))
+    finally:
+        server.served.kill()
 
 
 @pytest.mark.parametrize("program", ["thread_worker.py", "worker.mjs", *RECEIVERS])

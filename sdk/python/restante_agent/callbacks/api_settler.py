@@ -31,8 +31,7 @@ class ApiSettler:
         """Send `action`. Return None if the lease has ended, or else the outcome to respond with."""
         name, event_id = type(action).__name__, delivery.event.event_id
         try:
-            client: Client | AsyncClient = self._client or await runtime.call(Client)
-            self._client = client
+            client = await runtime.call(self._get_client)
             if isinstance(client, AsyncClient):
                 await runtime.wait(_send(client, delivery, action))
             else:
@@ -51,6 +50,11 @@ class ApiSettler:
                     " receiver, run `restante-agent login`, or pass client= to Receiver.",
                 )
         return None
+
+    def _get_client(self) -> Client | AsyncClient:
+        if self._client is None:
+            self._client = Client()
+        return self._client
 
 
 async def _send(client: AsyncApi, delivery: WorkerDelivery, action: Action) -> None:
