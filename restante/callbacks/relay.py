@@ -267,7 +267,7 @@ class Relay:
 
     def _make_room(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> bool:
         """Return whether another event can be sent beside the slow requests."""
-        if window.is_endpoint_busy:
+        if window.is_endpoint_busy or len(window.running) >= lease.callback.max_in_flight:
             return False
         if not self._run_with_retry(lease, lambda s: can_send_more(s, lease, window.running)):
             return False

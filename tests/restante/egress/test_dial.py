@@ -8,6 +8,7 @@ import threading
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trustme
@@ -178,8 +179,9 @@ def test_silent_peer_times_out(authority: trustme.CA, ca_file: Path) -> None:
     assert failed.value.cause is FailureCause.TIMEOUT
 
 
+@pytest.mark.parametrize("limit", [{"total_seconds": 3600}, {"response_seconds": 3600}], ids=str)
 def test_response_may_take_all_of_the_remaining_time(
-    authority: trustme.CA, ca_file: Path, monkeypatch: pytest.MonkeyPatch
+    authority: trustme.CA, ca_file: Path, monkeypatch: pytest.MonkeyPatch, limit: dict[str, Any]
 ) -> None:
     timeouts, receive = [], _TcpConnection.receive
 
@@ -190,7 +192,7 @@ def test_response_may_take_all_of_the_remaining_time(
 
     monkeypatch.setattr(_TcpConnection, "receive", record_timeout)
     with serving(authority, saying(OK)) as server:
-        egress_to(server, ca_file=ca_file).send("POST", server.url, headers={}, total_seconds=3600)
+        egress_to(server, ca_file=ca_file).send("POST", server.url, headers={}, **limit)
     assert timeouts[0] <= 60  # The handshake keeps its short limit.
     assert timeouts[-1] > 3000
 
