@@ -24,7 +24,7 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
-from restante.reporting.attention import build_alerts
+from restante.reporting.attention import build_alerts, limit_alerts
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.reporting.stats.depths import EMPTY, sum_depths
@@ -55,7 +55,7 @@ def index(session: Session) -> ResponseReturnValue:
     badges, show_all = g.badges["badges"], request.args.get("needs") == "all"
     summary = load_alerts(session, admin, unroutable=badges["assignments"].count)
     all_alerts = build_alerts(summary, open_questions=badges["questions"].count)
-    alerts = all_alerts if show_all else all_alerts[:MAX_ALERTS]
+    alerts = all_alerts if show_all else limit_alerts(all_alerts, MAX_ALERTS)
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),

@@ -165,6 +165,19 @@ def build_alerts(summary: Alerts, *, open_questions: int) -> list[Alert]:
     return alerts
 
 
+def limit_alerts(alerts: list[Alert], limit: int) -> list[Alert]:
+    """Return up to `limit` rows in their order. A kind gets a second row only if every kind has one."""
+    seen = {"causes"}  # This row continues the rows of the major causes.
+    first_rows, further_rows = [], []
+    for position, alert in enumerate(alerts):
+        if alert.kind in seen:
+            further_rows.append(position)
+        else:
+            first_rows.append(position)
+        seen.add(alert.kind)
+    return [alerts[position] for position in sorted((first_rows + further_rows)[:limit])]
+
+
 def list_problems(summary: Alerts, urgency: Urgency) -> list[tuple[str, ProblemIds, bool]]:
     """Return the label and the IDs of every problem, and whether it needs a person yet."""
     return [

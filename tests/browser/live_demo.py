@@ -105,7 +105,8 @@ def _grant_scope(page: Page) -> None:
 
 def _approve_callback(page: Page) -> None:
     wait_for_count(page, "sample-shipping", "6 pending")
-    page.goto("/callbacks")
+    page.goto("/overview")
+    reload_until_visible(page.get_by_role("link", name="Review callback")).click()
     reload_until_visible(page.get_by_role("link", name="Review 127.0.0.1")).click()
     page.get_by_role("button", name="Approve callback").click()
     expect(page.get_by_role("button", name="Approve callback")).to_be_hidden()
