@@ -16,14 +16,14 @@ from blueprints.console.common.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.common.forms import InvalidInput, join_errors, paging
 from blueprints.console.common.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
+from restante.accounts.tenants import load_redacted_paths
 from restante.bulk.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.bulk.progress import JobProgress, list_job_progress
-from restante.ids import Prefix, encode_id
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.event_detail import load_provider_messages, read_content
+from restante.reporting.event_detail import inspect_event, load_provider_messages, read_content
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inboxes import read_inboxes
 from restante.reporting.name_search import list_agent_names
@@ -77,7 +77,7 @@ def show_cause(session: Session, signature: str) -> ResponseReturnValue:
 @blueprint.post("/quarantine/causes/<signature>")
 @permission_required(Permission.QUARANTINE_READ)
 def show_sample(session: Session, signature: str) -> ResponseReturnValue:
-    """Show a cause with its latest payload. This is a POST because it writes an audit entry."""
+    """Show a cause with its latest stack trace and payload. This is a POST because it is audited."""
     return _render_events(session, cause=signature)
 
 
@@ -111,7 +111,8 @@ def _describe_cause(
         "breakdown": breakdown,
         "max_shares": MAX_SHARES,
         "affected_inboxes": [(inboxes[agent_id], count) for agent_id, count in counts.items()],
-        "sample_id": encode_id(Prefix.EVENT, cause.sample_id),
+        "latest": inspect_event(session, admin, cause.sample_id),
+        "unredacted": not load_redacted_paths(session, admin),
         "sample": read_content(session, admin, cause.sample_id)
         if request.method == "POST"
         else None,

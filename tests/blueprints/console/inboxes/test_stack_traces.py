@@ -80,6 +80,25 @@ def test_redaction_withholds_the_trace_from_members(
     assert FUNCTION in open_payload(admin, event_id).answer.text
 
 
+def test_cause_has_an_audited_button_for_its_trace(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    event_id = alice.publish(bob, max_attempts=1)[0]["event_id"]
+    fail_next(bob)
+    path = "/quarantine/causes/" + bob.get(f"A/inbox/{event_id}").json["failure_signature"]
+    browser = signed_in(world)
+    assert FUNCTION not in browser.get(path).text
+    assert browser.page.one("section", id="trace").one("button").text == "Show stack trace"
+    browser.submit(f"{path}#trace")
+    assert FUNCTION in browser.page.one("section", id="trace").text
+    assert actions(world)[-1] == ("payload.read", "done")
+    set_redacted_paths(world, "/n")
+    assert "Show stack trace" not in browser.get(path).text
+    browser.submit(f"{path}#sample")
+    assert FUNCTION not in browser.page.text
+    assert "Only a tenant admin can see the stack trace" in browser.page.text
+
+
 def test_next_failure_replaces_the_trace(world: World, alice: Caller, bob: Caller) -> None:
     alice.publish(bob)
     fail_next(bob)
