@@ -19,6 +19,7 @@ from restante.ids import Prefix
 from restante.permissions.roles import Permission
 from restante.quarantine.error_search import ErrorMatch, search_errors
 from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.event_labels import load_labels
 from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate
 from restante.reporting.name_search import search_by_name
@@ -97,7 +98,7 @@ def index(session: Session) -> ResponseReturnValue:
     texts = {result.text for results in groups.values() for result in results}
     if texts == {query} and groups.keys() - {"Events by producer"} == {"Agents"}:
         return redirect(groups["Agents"][0].url, 303)
-    if list(groups) == ["Events"] and len(texts) == 1:
+    if list(groups) == ["Events"] and len(groups["Events"]) == 1:
         return redirect(groups["Events"][0].url, 303)
     return render_template(
         "console/search.html",
@@ -136,6 +137,8 @@ def _find_id(session: Session, text: str) -> tuple[str, Result] | None:
         with suppress(ValueError):  # The prefix is unknown.
             location = locate(session, current_user.admin, Prefix(name), bytes.fromhex(digits))
             if location is not None and current_user.can(_PAGES[location.prefix].permission):
+                if location.prefix is Prefix.EVENT:
+                    return "Events", _load_event_results(session, [location.id])[0]
                 url = _build_url(location)
                 if name == Prefix.KEY and location.prefix is Prefix.AGENT:
                     url = url_for("console.credentials.index", agent_id=location.id)
@@ -164,7 +167,7 @@ def _iter_groups(
     admin = current_user.admin
     if short_id := _SHORT_EVENT_ID.fullmatch(query.lower()):
         ids = complete_event_id(session, admin, short_id[1], limit=limit)
-        yield "Events", [Result(_build_url(Location(Prefix.EVENT, each)), each) for each in ids]
+        yield "Events", _load_event_results(session, ids)
     for prefix in _NAMED:
         if current_user.can(_PAGES[prefix].permission):
             named = search_by_name(session, admin, prefix, query, limit=limit)
@@ -178,6 +181,14 @@ def _iter_groups(
     if current_user.can(Permission.QUARANTINE_READ):
         errors = search_errors(session, admin, query, limit=limit)
         yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]
+
+
+def _load_event_results(session: Session, event_ids: list[str]) -> list[Result]:
+    labels = load_labels(session, current_user.admin, event_ids)
+    return [
+        Result(_build_url(Location(Prefix.EVENT, event_id)), label.name)
+        for event_id, label in labels.items()
+    ]
 
 
 def _build_url(location: Location) -> str:

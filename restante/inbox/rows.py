@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, Protocol
 
-from sqlalchemy import ColumnElement, Table, Update, bindparam, insert, select, update
+from sqlalchemy import ColumnElement, Table, Update, bindparam, insert, null, select, update
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
@@ -45,10 +45,11 @@ class EventPosition(Protocol):
 
 
 class ProjectEnvelopeRow(Protocol):
-    """The envelope of an event, with its project."""
+    """The envelope of an event, with its project and its number, if it has one yet."""
 
     event_id: bytes
     project_id: bytes
+    sequence_number: int | None
     envelope: bytes
 
 
@@ -113,11 +114,24 @@ _LIVE = select(
 ).join(EventContent, indexes.is_event_of(EventContent.__table__))
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
 _ENVELOPES: tuple[AnySelect, ...] = (
-    select(ScheduledEvent.event_id, ScheduledEvent.project_id, ScheduledEvent.envelope),
-    select(InboxEvent.event_id, InboxEvent.project_id, EventContent.envelope).join(
-        EventContent, indexes.is_event_of(EventContent.__table__)
+    select(
+        ScheduledEvent.event_id,
+        ScheduledEvent.project_id,
+        null().label("sequence_number"),
+        ScheduledEvent.envelope,
     ),
-    select(ArchivedEvent.event_id, ArchivedEvent.project_id, ArchivedEvent.envelope),
+    select(
+        InboxEvent.event_id,
+        InboxEvent.project_id,
+        InboxEvent.sequence_number,
+        EventContent.envelope,
+    ).join(EventContent, indexes.is_event_of(EventContent.__table__)),
+    select(
+        ArchivedEvent.event_id,
+        ArchivedEvent.project_id,
+        ArchivedEvent.sequence_number,
+        ArchivedEvent.envelope,
+    ),
 )
 _OWNER = select(Inbox.tenant_id).filter_by(recipient_id=bindparam("recipient"))
 
@@ -181,7 +195,7 @@ def get_tenant_event(
 
 
 def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[ProjectEnvelopeRow]:
-    """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
+    """Yield the envelope of each of these events that exists."""
     for query in _ENVELOPES:
         yield from session.execute(query.where(query.selected_columns.event_id.in_(event_ids)))
 

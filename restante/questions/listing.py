@@ -19,6 +19,7 @@ from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox import indexes, retention, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.summary import SummaryQuery, refresh_summaries
+from restante.inbox.titles import name_event
 from restante.lifecycle import State, effective_state
 from restante.models.accounts import Client, ClientStatus, Project
 from restante.models.audit import AuditEntry
@@ -77,7 +78,7 @@ class OpenQuestion:
 
 
 class CausingEvent(NamedTuple):
-    """The event that an agent asks about. `label` is its title, or else its type."""
+    """The event that an agent asks about. `label` is the name that people see."""
 
     public_id: str
     label: str
@@ -107,6 +108,7 @@ def load_causes(
         if event and encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
             envelope = orjson.loads(event.row.envelope)
             title = None if is_redacted else envelope.get("title")
+            label = name_event(title, envelope["type"], getattr(event.row, "sequence_number", None))
             state = effective_state(event.row, now)
             is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
                 state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
@@ -116,7 +118,7 @@ def load_causes(
                 is_waiter and format_timestamp(event.row.claimed_at) <= question["created_at"]
             )
             causes[encode_id(Prefix.EVENT, question_id)] = CausingEvent(
-                question["causation_id"], title or envelope["type"], is_outdated, is_unread
+                question["causation_id"], label, is_outdated, is_unread
             )
     return causes
 

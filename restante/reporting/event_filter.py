@@ -14,6 +14,9 @@ from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.models.inbox import EventContent, EventFailure, InboxEvent, ScheduledEvent
 
+HAS_FAILED = InboxEvent.attempts > 0
+"""A pending event that meets this condition is waiting for a retry."""
+
 
 class EventKey(NamedTuple):
     """An event's place in the order of a search. Only a search in one inbox needs the number."""
@@ -29,6 +32,7 @@ class EventFilter:
 
     Attributes:
         status: Scheduled events match only if this is `scheduled`.
+        only_retries: Narrows the pending events to those that have had a failed attempt.
         sender: The sender's name when it published the event.
         cause: A failure signature, which selects quarantined events.
         since: The earliest `available_at`, in UTC.
@@ -38,6 +42,7 @@ class EventFilter:
     recipient_id: bytes | None = None
     project_id: bytes | None = None
     status: Status | None = None
+    only_retries: bool = False
     type: str | None = None
     sender: str | None = None
     correlation_id: str | None = None
@@ -63,7 +68,9 @@ class EventFilter:
         conditions = [column == value for column, value in equal if value]
         if self.status is not None and table is InboxEvent.__table__:
             states = [s.value for s, status in STATUS_BY_STATE.items() if status is self.status]
-            conditions.append(_effective_state(now).in_(states))
+            conditions.append(select_effective_state(now).in_(states))
+        if self.only_retries:
+            conditions.append(HAS_FAILED)
         if self.cause is not None:
             signature = select(EventFailure.failure_signature).where(
                 EventFailure.event_id == table.c.event_id,
@@ -84,7 +91,7 @@ _ENVELOPE = (
 )
 
 
-def _effective_state(now: datetime) -> ColumnElement[int]:
+def select_effective_state(now: datetime) -> ColumnElement[int]:
     """Return `lifecycle.effective_state` as SQL, without telling the pending states apart."""
     event = InboxEvent
     is_pending = event.state.in_([state.value for state in PENDING_STATES])

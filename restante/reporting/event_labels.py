@@ -1,4 +1,4 @@
-"""Load what tells events apart in a list: their titles, their outcomes and their cost."""
+"""Load what tells events apart in a list: their names, their outcomes and their cost."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id
 from restante.inbox.runs import ClaimReport, load_runs
 from restante.inbox.timeline import TimelineKind
+from restante.inbox.titles import name_event
 from restante.lifecycle import SUPERSEDED
 from restante.models.inbox import EventContent, EventHistory, InboxEvent
 
@@ -26,8 +27,9 @@ _DECLINED = join_content(select_by_event_id(InboxEvent.event_id)).where(
 
 @dataclass(slots=True)
 class EventLabel:
-    """An event's title unless it is redacted, its run, and how it ended."""
+    """An event's name, its title unless it is redacted, its run, and how it ended."""
 
+    name: str = "Deleted event"
     title: str | None = None
     run: ClaimReport | None = None
     is_superseded: bool = False
@@ -42,9 +44,12 @@ def load_labels(
     by_id = {raw: labels[text] for text in labels if (raw := decode_id(Prefix.EVENT, text))}
     if not (ids := sorted(by_id)):
         return labels
-    if not load_redacted_paths(session, admin):  # Rules cannot describe a title, so any hides it.
-        for row in iter_envelopes(session, ids):
-            by_id[row.event_id].title = orjson.loads(row.envelope).get("title")
+    # Redaction rules cannot describe a title, so any rule hides it.
+    is_redacted = bool(load_redacted_paths(session, admin))
+    for row in iter_envelopes(session, ids):
+        label, envelope = by_id[row.event_id], orjson.loads(row.envelope)
+        label.title = None if is_redacted else envelope.get("title")
+        label.name = name_event(label.title, envelope["type"], row.sequence_number)
     for run in load_runs(session, ids):
         by_id[run.event_id].run = run
     for event_id in session.scalars(_DECLINED.where(InboxEvent.event_id.in_(ids))):

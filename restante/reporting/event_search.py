@@ -104,20 +104,15 @@ def search_matches(
 ) -> Matches:
     """Return the keys of up to `limit` matching events that follow `after`."""
     admin.require(Permission.EVENTS_READ)
-    tenant_id, table, last = admin.tenant_id, filters.table, None
-    candidates = _find_candidates(session, tenant_id, filters)
-    query = select_in_order(tenant_id, filters, after, by_id=candidates is not None)
+    tenant_id, last = admin.tenant_id, None
+    candidates = select_candidates(tenant_id, filters)
     conditions = filters.conditions(database_now(session))
-    if candidates is not None:
-        index = "uq_restante_agent_inbox_event_id" if table is InboxEvent.__table__ else "PRIMARY"
-        query = (
-            query.join_from(candidates, table, table.c.event_id == candidates.c.event_id)
-            .with_hint(table, f"FORCE INDEX ({index})", "mysql")
-            .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-            .distinct()
-        )
-    elif conditions and filters.recipient_id is None:
-        query, last = limit_to_step(session, query, filters)
+    if candidates is not None and count_rows(session, select(candidates)) <= SCAN_LIMIT:
+        query = select_among(candidates, tenant_id, filters, after)
+    else:
+        query = select_in_order(tenant_id, filters, after)
+        if conditions and filters.recipient_id is None:
+            query, last = limit_to_step(session, query, filters)
     keys = [EventKey(*row) for row in session.execute(query.where(*conditions).limit(limit + 1))]
     if len(keys) > limit:
         return Matches(keys[:limit], keys[limit - 1])
@@ -183,8 +178,26 @@ def limit_to_step(
     return query.where(at >= last.available_at, is_within), last
 
 
-def _find_candidates(session: Session, tenant_id: bytes, filters: EventFilter) -> Subquery | None:
-    """Return a query for the IDs that can match, if other tables list at most `SCAN_LIMIT`."""
+def select_among(
+    candidates: Subquery, tenant_id: bytes, filters: EventFilter, after: EventKey | None = None
+) -> AnySelect:
+    """Select as `select_in_order` does, but read only the events whose IDs `candidates` lists."""
+    table = filters.table
+    index = "uq_restante_agent_inbox_event_id" if table is InboxEvent.__table__ else "PRIMARY"
+    return (
+        select_in_order(tenant_id, filters, after, by_id=True)
+        .join_from(candidates, table, table.c.event_id == candidates.c.event_id)
+        .with_hint(table, f"FORCE INDEX ({index})", "mysql")
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .distinct()
+    )
+
+
+def select_candidates(tenant_id: bytes, filters: EventFilter) -> Subquery | None:
+    """Select the IDs that can match, or return None if no other table lists them.
+
+    A result of more than `SCAN_LIMIT` IDs may be incomplete.
+    """
     parts: list[AnySelect]
     if filters.correlation_id:
         key = {"tenant_id": tenant_id, "correlation_hash": hash_key(filters.correlation_id)}
@@ -210,10 +223,11 @@ def _find_candidates(session: Session, tenant_id: bytes, filters: EventFilter) -
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
             for query, entries in ((leases, LeaseEntry.__table__), *queues)
         ]
+        if filters.recipient_id is not None:
+            parts = [part.where(Inbox.recipient_id == filters.recipient_id) for part in parts]
     else:
         return None
-    ids = union_all(*(select(part.limit(SCAN_LIMIT + 1).subquery()) for part in parts)).subquery()
-    return ids if count_rows(session, select(ids)) <= SCAN_LIMIT else None
+    return union_all(*(select(part.limit(SCAN_LIMIT + 1).subquery()) for part in parts)).subquery()
 
 
 def encode_position(

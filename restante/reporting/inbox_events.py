@@ -23,6 +23,7 @@ from restante.lifecycle import (
     ClaimEnd,
     State,
     Status,
+    awaits_answer,
     effective_state,
 )
 from restante.models.accounts import Client, Project
@@ -288,6 +289,6 @@ def build_event(row: Any, now: datetime) -> ListedEvent:
         claimed_at=row.claimed_at if is_claimed else None,
         claim_expires_at=row.claim_expires_at if is_claimed else None,
         available_at=row.available_at,
-        retry_at=row.not_before if state is State.DELAYED else None,
+        retry_at=row.not_before if state is State.DELAYED and not awaits_answer(row) else None,
         expires_at=row.expires_at,
     )

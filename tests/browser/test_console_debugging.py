@@ -88,7 +88,7 @@ def test_exception_of_a_command_reaches_the_console(
         expect(page.locator("#causes li", has_text=summary)).to_have_count(1)
     expect(page.locator("main")).not_to_contain_text("Traceback")
     page.locator("#causes li", has_text="KeyError").locator("a").first.click()
-    page.get_by_role("button", name="Show sample payload").click()
+    page.get_by_role("button", name="Show stack trace").click()
     sample = page.get_by_role("group", name="Sample stack trace")
     expect(sample.locator("mark")).to_have_text("KeyError: 'currency'")
     page.goto(f"/events/{event['event_id']}")
@@ -140,7 +140,7 @@ def test_exchange_between_agents_appears_live(
     expect(messages.locator("h3")).to_have_text(["planner →to pricer", "pricer →to planner"] * 2)
     expect(messages.nth(2)).to_contain_text('"price": 42')
     expect(messages.nth(3)).to_contain_text("How heavy is drum?")
-    expect(messages.nth(3)).to_contain_text("In reply to price.asked")
+    expect(messages.nth(3)).to_contain_text("In reply to #2 price.asked")
     expect(messages.first.locator("details").first).not_to_have_attribute("open", "")
 
 

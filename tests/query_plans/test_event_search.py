@@ -16,6 +16,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.reporting import event_search
+from restante.reporting.event_counts import count_events
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.id_search import complete_event_id
@@ -31,6 +32,8 @@ PAGE = 25
 PAGE_ROWS = 15 * PAGE
 STEP = 100
 STEP_ROWS = PAGE_ROWS + 8 * STEP
+COUNT_ROWS = 35 * STEP
+"""Counts read three steps, each through temporary tables. A whole status would not fit."""
 EVENTS = 8_000
 
 
@@ -73,6 +76,8 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
         ({"recipient_id": inbox.id, "type": "rare"}, PAGE, PAGE_ROWS + EVENTS),
         ({"status": Status.COMPLETED}, 0, STEP_ROWS),
         ({"status": Status.PENDING}, PAGE, STEP_ROWS),
+        ({"status": Status.PENDING, "only_retries": True}, 0, STEP_ROWS),
+        ({"recipient_id": inbox.id, "until": later}, PAGE, PAGE_ROWS + EVENTS),
         ({"status": Status.CLAIMED}, 0, PAGE_ROWS),
         ({"status": Status.QUARANTINED}, 0, PAGE_ROWS),
         ({"status": Status.SCHEDULED}, PAGE, PAGE_ROWS),
@@ -86,6 +91,8 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
         )
         assert len(inbox.run(search).events) == count, filters
         assert cost_of(database, search).rows <= budget, filters
+        counts = partial(count_events, admin=administrator, filters=EventFilter(**filters))
+        assert cost_of(database, counts).rows <= COUNT_ROWS, filters
     others: dict[str, Callable[[Session], Any]] = {
         "values": lambda s: load_event_values(s, administrator, "t", limit=10),
         "short id": lambda s: complete_event_id(s, administrator, "0" * 12, limit=10),

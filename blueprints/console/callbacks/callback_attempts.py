@@ -12,6 +12,7 @@ from restante.callbacks.attempts import may_diagnose
 from restante.callbacks.diagnostics import AttemptDetail, read_attempt
 from restante.callbacks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH
 from restante.permissions.roles import Permission
+from restante.reporting.event_labels import load_labels
 
 blueprint = Blueprint("callback_attempts", __name__)
 
@@ -20,7 +21,7 @@ blueprint = Blueprint("callback_attempts", __name__)
 @permission_required(Permission.CALLBACKS_READ)
 def show(session: Session, attempt_id: str) -> str:
     """Show an attempt's result and request headers."""
-    return _render_attempt(read_attempt(session, current_user.admin, attempt_id))
+    return _render_attempt(session, read_attempt(session, current_user.admin, attempt_id))
 
 
 @blueprint.post("/callbacks/attempts/<attempt_id>/response")
@@ -28,7 +29,7 @@ def show(session: Session, attempt_id: str) -> str:
 def show_response(session: Session, attempt_id: str) -> str:
     """Show an attempt with its response excerpt. This is a POST because it writes an audit entry."""
     detail = read_attempt(session, current_user.admin, attempt_id, with_excerpt=True)
-    return _render_attempt(detail)
+    return _render_attempt(session, detail)
 
 
 @blueprint.get("/callbacks/attempts/<attempt_id>/response")
@@ -39,12 +40,14 @@ def redirect_from_response(session: Session, attempt_id: str) -> Response:
     return redirect(url_for(".show", attempt_id=attempt_id), 303)
 
 
-def _render_attempt(detail: AttemptDetail) -> str:
+def _render_attempt(session: Session, detail: AttemptDetail) -> str:
+    event_id = detail.attempt.event_id
     return render_template(
         "console/callbacks/callback_attempt.html",
         detail=detail,
         callback=detail.callback,
         attempt=detail.attempt,
+        labels=load_labels(session, current_user.admin, [event_id] if event_id else []),
         explanation=explain_result(detail.attempt),
         may_diagnose=may_diagnose(current_user.admin, detail.callback),
         excerpt_length=MAX_EXCERPT_LENGTH,

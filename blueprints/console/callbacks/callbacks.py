@@ -33,6 +33,7 @@ from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status as EventStatus
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus
 from restante.permissions.roles import Permission
+from restante.reporting.event_labels import load_labels
 from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
 from restante.storage.clock import database_now
 from restante_server.extensions import app_state, htmx, run_transaction
@@ -125,6 +126,7 @@ def _render_callback(
         delivers_events=callback.mode is CallbackMode.DELIVER,
         projects=health.projects,
         attempts=attempts,
+        labels=load_labels(session, admin, [each.event_id for each in attempts if each.event_id]),
         page_token=token,
         history=history.items,
         more_history=history.next_token is not None,

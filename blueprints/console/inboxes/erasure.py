@@ -17,6 +17,7 @@ from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
+from restante.reporting.event_labels import load_labels
 
 blueprint = Blueprint("erasure", __name__)
 
@@ -74,7 +75,8 @@ def _check_reason() -> dict[str, str]:
 
 def _render_event_form(session: Session, event_id: str, error: FormError | None = None) -> Response:
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    return _render_form("console/inboxes/event_erase.html", error=error, event=event)
+    labels = load_labels(session, current_user.admin, [event.event_id])
+    return _render_form("console/inboxes/event_erase.html", error=error, event=event, labels=labels)
 
 
 def _render_agent_form(agent: Client, error: FormError | None = None) -> Response:

@@ -18,7 +18,6 @@ from werkzeug import Response
 
 from blueprints.console.common import current_user, permission_required, render_form
 from blueprints.console.common.filter_bar import MAX_SUGGESTIONS, with_query
-from blueprints.console.common.filters import term
 from blueprints.console.common.forms import INVALID_CHOICE, FormError, paging, parse_times
 from blueprints.console.common.json_viewer import with_redaction_labels
 from blueprints.console.common.lookups import load_names, load_slugs
@@ -30,15 +29,11 @@ from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
+from restante.reporting.event_counts import count_events
 from restante.reporting.event_detail import inspect_event, read_content
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_labels import load_labels
-from restante.reporting.event_search import (
-    SCAN_LIMIT,
-    EventPage,
-    list_tenant_events,
-    search_matches,
-)
+from restante.reporting.event_search import SCAN_LIMIT, EventPage, list_tenant_events
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
@@ -108,7 +103,10 @@ def _parse_filter(session: Session) -> ParsedFilter:
     elif "hours" in fields:
         errors["hours"] = INVALID_CHOICE
     status = next((status for status in Status if status == fields.get("state")), None)
-    if "state" in fields and status is None:
+    only_retries = fields.get("state") == "retrying"
+    if only_retries:
+        status = Status.PENDING
+    elif "state" in fields and status is None:
         errors["state"] = INVALID_CHOICE
     if "cause" in fields and not re.fullmatch("[0-9a-f]{32}", fields["cause"]):
         errors["cause"] = "Choose a cause on the Quarantine page"
@@ -117,6 +115,7 @@ def _parse_filter(session: Session) -> ParsedFilter:
         recipient_id=recipient_id,
         project_id=project_id,
         status=status,
+        only_retries=only_retries,
         type=fields.get("type"),
         sender=sender and names.get(sender, sender),
         correlation_id=fields.get("correlation_id"),
@@ -247,7 +246,8 @@ def _render(
         selected_id=selected_id,
         selected=selected,
         content=content,
-        has_scheduled=_has_scheduled_matches(session, parsed, page),
+        counts=None if parsed.errors else count_events(session, admin, parsed.filter),
+        projects=load_slugs(session),
         projects_without_payloads=_list_projects_without_payloads(session, parsed)
         if context.get("results")
         else [],
@@ -255,15 +255,6 @@ def _render(
         scan_limit=SCAN_LIMIT,
         **context,
     )
-
-
-def _has_scheduled_matches(session: Session, parsed: ParsedFilter, page: EventPage) -> bool:
-    """Return whether the list ends here, and scheduled events would match its filter."""
-    if parsed.errors or parsed.filter.status or parsed.filter.cause or page.next_page_token:
-        return False
-    scheduled = replace(parsed.filter, status=Status.SCHEDULED)
-    found = search_matches(session, current_user.admin, scheduled, limit=1, after=None)
-    return bool(found.keys)
 
 
 def _list_projects_without_payloads(session: Session, parsed: ParsedFilter) -> list[str]:
@@ -287,8 +278,6 @@ def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
         choices[name].update(terms)
     return {name: sorted(values) for name, values in choices.items()} | {
         "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
-        "project": load_slugs(session),
-        "state": {status.value: term(status).capitalize() for status in Status},
         "hours": TIME_RANGES,
     }
 

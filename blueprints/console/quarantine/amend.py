@@ -26,6 +26,7 @@ from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_may_amend
 from restante.reporting.event_detail import inspect_event, read_payload
+from restante.reporting.event_labels import load_labels
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("amend", __name__)
@@ -72,6 +73,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     return render_form(
         "console/quarantine/amend_event.html",
         event=event,
+        labels=load_labels(session, admin, [event.event_id]),
         json_text=edited,
         reason=forms.read_typed_reason(),
         error=forms.FormError(error) if error else None,

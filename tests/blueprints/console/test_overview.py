@@ -120,7 +120,7 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
         == f"/inboxes/{bob.id}"
     )
     browser.get(alert_link(browser, "1 expired lease"))
-    assert "1/5" in browser.page.text
+    assert "1 of 5 attempts" in browser.page.text
 
 
 def test_grouped_alert_links_to_a_filtered_sorted_list(
@@ -201,7 +201,7 @@ def test_figures_follow_the_project_filter_and_link_to_lists(
         assert browser.get(link).status_code == 200, link
 
 
-def test_truncated_alert_list_links_to_all_alerts(
+def test_truncated_alert_list_shows_each_kind_and_links_to_all(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("blueprints.console.overview.MAX_ALERTS", 2)
@@ -210,12 +210,13 @@ def test_truncated_alert_list_links_to_all_alerts(
     world.pass_time(LONG_WAIT.total_seconds())
     browser = signed_in(world)
     browser.get("/overview?range=6h")
-    worst = alert_titles(browser)
-    assert len(worst) == 2
+    cause, offline = alert_titles(browser)
+    assert offline == "alice is offline and has pending events"
     (more,) = [item for item in browser.page.all("a") if "needs=all" in item.attributes["href"]]
     assert (more.text, "range=6h" in more.attributes["href"]) == ("Show all 3", True)
     browser.get(more.attributes["href"])
-    assert alert_titles(browser) == [*worst, "alice is offline and has pending events"]
+    first, second, third = alert_titles(browser)
+    assert (first, "quarantined" in second, third) == (cause, True, offline)
     (back,) = [item for item in browser.page.all("a") if item.text == "Show fewer"]
     assert back.attributes["href"] == "/overview?range=6h"
 

@@ -80,7 +80,7 @@ def test_suggestions_are_escaped_options(world: World, alice: Caller, bob: Calle
 
 def filter_events(browser: Browser, path: str) -> list[str]:
     assert browser.get(path).status_code == 200
-    return [cell.one("a").attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
+    return [cell.all("a")[0].attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
 
 
 def find_older_url(browser: Browser) -> str:

@@ -18,6 +18,7 @@ from restante.models.inbox import ArchivedEvent
 from restante.models.members import Role
 from restante.operations.restore import restore_inboxes
 from restante.reporting import event_search
+from restante.reporting.event_counts import Count, count_events
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.search_terms import load_event_values
 from testkit.factories import AgentInbox, make_tenant, pass_time
@@ -78,7 +79,25 @@ def test_status_filter_sees_changes_at_once(database: TestDatabase, inbox: Agent
     assert {status: find(inbox, status=status) for status in expected} == expected
 
 
-def test_old_unfinished_events_are_on_the_first_page(
+@pytest.mark.parametrize("filters", [{}, {"type": "t"}, {"correlation_id": "C"}])
+def test_counts_match_the_lists(inbox: AgentInbox, filters: dict[str, Any]) -> None:
+    for each in (inbox, inbox.tenant.agent(), make_tenant(inbox.database).agent()):
+        each.publish_many([each.publication(correlation_id="C")] * 4)
+        each.publish(type="other")
+        each.publish(correlation_id="C", delay_seconds=600)
+        each.ack(each.take_one())
+        each.reject(each.take_one())
+        each.fail(each.take_one(), delay=600)
+        each.take_one()
+    administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    for scope, inboxes in ((filters, 2), (filters | {"recipient_id": inbox.id}, 1)):
+        counts = inbox.run(partial(count_events, admin=administrator, filters=EventFilter(**scope)))
+        assert counts.retries == Count(inboxes, is_exact=True)
+        for status, count in ((None, counts.arrived), *counts.by_status.items()):
+            assert count == Count(len(find(inbox, status=status, **scope)), is_exact=True)
+
+
+def test_old_unfinished_events_are_counted_and_on_the_first_page(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
@@ -90,7 +109,10 @@ def test_old_unfinished_events_are_on_the_first_page(
         inbox.cancel(inbox.publish().event_id)
     administrator = AdminCaller(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     search = partial(event_search.list_tenant_events, admin=administrator, limit=7)
+    counts = inbox.run(partial(count_events, admin=administrator, filters=EventFilter()))
+    assert counts.arrived == counts.by_status[Status.CANCELLED] == Count(2, is_exact=False)
     for status, event_id in expected.items():
+        assert counts.by_status[status] == Count(1, is_exact=True)
         page = inbox.run(partial(search, filters=EventFilter(status=status)))
         assert ([event.key.event_id for event in page.events], page.searched_to) == (
             [event_id],

@@ -46,6 +46,13 @@ def erase_event(world: World, event_id: str) -> None:
     assert response.status_code == 200, response.text
 
 
+def test_attempts_name_their_event(setup: CallbackSetup) -> None:
+    callback_id, event_id = fail_delivery(setup)
+    for path in (setup.open_latest_attempt(callback_id), f"/callbacks/{callback_id}"):
+        setup.admin.get(path)
+        assert setup.admin.page.one("a", href=f"/events/{event_id}").text == "#1 note"
+
+
 def test_attempt_shows_headers_without_signatures(setup: CallbackSetup) -> None:
     callback_id, event_id = fail_delivery(setup)
     setup.open_latest_attempt(callback_id)

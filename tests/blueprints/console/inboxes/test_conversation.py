@@ -49,7 +49,7 @@ def test_messages_show_parties_outcomes_and_timing(world: World) -> None:
     assert "Lisbon" in request.json_texts()[0]
     assert "3310.5" in request.json_texts()[1]
     assert "Processing" in request.text
-    assert "In reply to quote.requested" in question.text
+    assert "In reply to #1 quote.requested" in question.text
     assert question.one("p", **{"class": "plain-text"}).text == "No. Keep it dry, though."
     assert failed.one("details", **{"class": "error-summary"}).one("summary").text == (
         "KeyError: 'currency'"

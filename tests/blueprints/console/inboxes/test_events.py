@@ -7,6 +7,7 @@ import pytest
 from restante.models.members import Role
 from restante.reporting import event_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
+from tests.blueprints.console.inboxes.test_retries import ERROR, release_all
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World
 
@@ -53,13 +54,42 @@ def test_long_type_is_truncated_with_full_text_in_title(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     type_ = "t" * 128
-    bob.publish(alice, type=type_)
+    bob.publish(alice, type=type_, title="Long type")
     browser = signed_in(world)
-    browser.get("/events")
-    assert browser.page.one("a", title=f"Filter by {type_}").text == type_
-    browser.get(f"/inboxes/{alice.id}")
-    cell = browser.page.one("th", scope="row")
-    assert (cell.attributes["class"], cell.attributes["title"]) == ("truncate", type_)
+    for path in ("/events", f"/inboxes/{alice.id}"):
+        browser.get(path)
+        cell = browser.page.one("td", **{"class": "truncate optional type"})
+        assert cell.one("a", title=f"Filter by {type_}").text == type_
+
+
+def test_each_count_links_to_that_many_events(world: World, alice: Caller, bob: Caller) -> None:
+    bob.publish(alice, type="a")
+    release_all(alice, error=ERROR)
+    bob.publish(alice, type="a")
+    bob.publish(alice, type="a", delay_seconds=600)
+    bob.publish(alice, type="b")
+    browser = signed_in(world)
+    browser.get("/events?type=a&state=retrying")
+    assert (
+        "Cancel all" not in browser.page.text
+    )  # The job would cancel the other pending event too.
+    assert "is a minimum" not in browser.page.text
+    links = browser.page.one("nav", id="states").all("a")
+    counts = [int(link.one("b").text) for link in links]
+    assert counts == [2, 1, 2, 1, 0, 0, 0, 0, 0]
+    assert [len(list_event_ids(browser, link.attributes["href"])) for link in links] == counts
+
+
+def test_project_filter_needs_a_choice_or_a_value(world: World, alice: Caller) -> None:
+    world.tenant("small", "main")
+    small = signed_in(world, tenant="small", email="s@example.com")
+    for browser, path, chips in (
+        (signed_in(world), "/overview", ["All projects"]),
+        (small, "/overview", []),
+        (small, "/events?project=main", ["Project main"]),
+    ):
+        browser.get(path)
+        assert [chip.text for chip in browser.page.all("summary", id="chip-project")] == chips
 
 
 @pytest.mark.slow
@@ -118,6 +148,8 @@ def test_page_reports_when_scan_limit_is_reached(
     assert list_event_ids(browser, "/events?type=a&inbox=alice") == [wanted["event_id"]]
     assert list_event_ids(browser, "/events?type=a") == []
     assert "Searched 5,000 events, back to" in browser.page.text
+    assert browser.page.one("nav", id="states").all("b")[0].text.endswith("+")
+    assert "is a minimum" in browser.page.text
     (more,) = [a for a in browser.page.all("a") if a.text == "Search older events"]
     assert list_event_ids(browser, more.attributes["href"]) == [wanted["event_id"]]
 

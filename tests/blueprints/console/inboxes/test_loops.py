@@ -56,8 +56,8 @@ def test_stopped_loop_shows_its_cause_and_real_parents(world: World, chain: list
     )
     assert list_chain(browser) == chain
     rows = [row.text for row in browser.page.one("section", id="chain").all("li")]
-    assert rows[0].startswith("Hop 3 alice to bob <b>")
-    assert rows[3].startswith("Hop 0 ci to alice note")
+    assert rows[0].startswith("Hop 3 alice to bob #2 <b>")
+    assert rows[3].startswith("Hop 0 ci to alice #1 note")
     browser.get(f"/events/{chain[3]}")
     assert not browser.page.all("section", id="chain")
 

@@ -24,7 +24,7 @@ def search(browser: Browser, text: str, path: str = "/events/payloads") -> list[
     browser.get("/events")
     assert browser.post(path, {"csrf": browser.token(), "text": text}).status_code == 303
     assert browser.follow().status_code == 200
-    return [cell.one("a").attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
+    return [cell.all("a")[0].attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
 
 
 def test_one_click_on_the_results_page_searches_payloads(

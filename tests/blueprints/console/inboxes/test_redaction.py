@@ -188,7 +188,8 @@ def test_repeated_failures_are_grouped_and_thread_is_nested(
         (f"/events/{second['event_id']}", "d1"),
     ]
     browser.get(f"/events/{second['event_id']}")
-    assert [a for a in browser.page.all("a") if a.text == first["event_id"]]
+    (cause,) = (a for a in browser.page.all("a") if a.text == "an earlier event")
+    assert cause.attributes["href"] == f"/events/{first['event_id']}"
 
 
 def test_progress_is_hidden_like_a_result(world: World, alice: Caller, bob: Caller) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from restante.errors import ValidationFailed
@@ -64,7 +66,27 @@ def test_pages_show_the_title_unless_it_is_redacted(
     ):
         page = browser.get(path)
         assert (page.status_code, "average" in page.text) == (200, not is_redacted), path
+        assert bool(re.search(r"#\d note", page.text)) is is_redacted, path
         assert "<b>average" not in page.text
+
+
+def test_untitled_event_is_named_by_number_and_type(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    event_id = alice.publish(bob, type="invoice")[0]["event_id"]
+    alice.publish(bob, type="reminder", delay_seconds=600)
+    browser = signed_in(world)
+    for path, names in (
+        ("/events", ["#1 invoice"]),
+        (f"/inboxes/{bob.id}", ["reminder", "#1 invoice"]),
+    ):
+        browser.get(path)
+        assert [cell.text for cell in browser.page.all("th", scope="row")] == names
+    browser.get(f"/events/{event_id}")
+    assert browser.page.one("h1").text == "#1 invoice pending"
+    for query in (event_id, event_id[:-2]):
+        found = browser.get(f"/search/suggestions?q={query}", headers={"HX-Request": "true"})
+        assert "#1 invoice" in found.text
 
 
 def test_lists_tell_outcomes_apart(world: World, alice: Caller, bob: Caller) -> None:
@@ -81,7 +103,7 @@ def test_lists_tell_outcomes_apart(world: World, alice: Caller, bob: Caller) -> 
         alice.publish(bob, supersedes_key="k")
     browser = signed_in(world)
     browser.get("/events")
-    shown = [row.all("td")[1].text for row in browser.page.one("tbody").all("tr")]
+    shown = [row.all("td")[0].one("span").text for row in browser.page.one("tbody").all("tr")]
     assert shown[:4] == ["pending", "superseded", "completed", "declined"]
     assert shown[4:] == ["pending retry", "skipped", "completed"]
 

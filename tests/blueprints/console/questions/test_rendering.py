@@ -136,7 +136,7 @@ def test_title_comes_only_from_the_askers_inbox_and_obeys_redaction(
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
     admin.get("/settings")
     admin.send("/settings", redacted_paths="/title")
-    assert "Event: push" in read(f"/questions/{event_id}")
+    assert "Event: #1 push" in read(f"/questions/{event_id}")
     assert TITLE not in read("/questions/answered")
 
 
