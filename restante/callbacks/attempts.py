@@ -220,7 +220,7 @@ def _describe_failure(delivery: Delivery, result: DeliveryResult) -> Failure:
         return Failure(
             "callback_timeout",
             f"The callback endpoint did not respond within {delivery.timeout_seconds} seconds. If "
-            "the work takes longer, raise the callback's timeout_seconds.",
+            "the work takes longer, raise the timeout with `restante-agent callback update`.",
         )
     return Failure("callback_no_response", "The callback endpoint sent no valid response.")
 

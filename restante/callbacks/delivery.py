@@ -306,7 +306,7 @@ def _build_template(
     keys: ServerKeys,
     secrets: CallbackSecrets,
 ) -> Delivery:
-    """Lock the callback, and return a delivery without an ID or a body. Raises LeaseEnded."""
+    """Lock the callback, and return the part of a delivery that a batch shares. Raises LeaseEnded."""
     if not is_current(session, lease, locked=True):
         raise LeaseEnded
     now = database_now(session)

@@ -62,21 +62,23 @@ def explain_refused_url(url: str, policy: Policy) -> str:
     """Return the message for a URL that `policy` refuses."""
     start = "This URL is not allowed for a callback"
     try:
-        parse_url(url)
+        target = parse_url(url)
     except EgressRefused as error:
         if error.reason is BlockReason.USERINFO:
-            return f"{start}: {error.note}. Send an Authorization header in `headers` instead."
+            return (
+                f"{start}: {error.note}. "
+                "Send an Authorization header in `headers`, or with --headers-file."
+            )
         return f"{start}: {error.note}. Correct the URL."
-    remedy = (
-        "Use an HTTPS URL with a public host name. The server's operator can allow another host, "
-        "and `restante egress check URL` shows how."
-    )
-    if policy.demo_port is not None:
-        remedy = (
-            f"For a receiver on this machine, the demo allows http://127.0.0.1:{policy.demo_port}. "
-            "Otherwise, use an HTTPS URL with a public host name."
+    if policy.demo_port is not None and target.is_loopback:
+        return (
+            f"{start}: on this machine, the demo allows http://127.0.0.1:{policy.demo_port} only. "
+            "Start the receiver on that port, and register it there."
         )
-    return f"{start}: {_describe_public_rule(url, policy)}. {remedy}"
+    return (
+        f"{start}: {_describe_public_rule(url, policy)}. Use an HTTPS URL with a public host name. "
+        "The server's operator can allow another host, and `restante egress check URL` shows how."
+    )
 
 
 def _describe_public_rule(url: str, policy: Policy) -> str:

@@ -318,14 +318,13 @@ class Relay:
             self._run_with_retry(lease, lambda s: release_event(s, delivery))
             if not isinstance(error, LeaseEnded):
                 raise  # The relay still holds the lease, and the caller must abandon it.
-            return FinishedRequest(continues=False, seconds=0.0, ended_at=self.clock())
-        ended_at = self.clock()
+            return FinishedRequest(continues=False, seconds=0.0)
         continues = self._run_with_retry(
             lease, lambda s: record_attempt(s, lease, delivery, result)
         )
         if delivery.event_id is not None and result.is_unavailable:
             self._run_with_retry(lease, lambda s: refund_claim(s, delivery.agent.id))
-        return FinishedRequest(continues, result.seconds, ended_at)
+        return FinishedRequest(continues, result.seconds)
 
     def _post_and_classify(
         self, lease: scheduler.CallbackLease, delivery: Delivery

@@ -60,6 +60,7 @@ def send_signed(
             headers=headers,
             body=message.body,
             response_seconds=message.timeout_seconds,
+            group=message.group,
             larger_body=larger_body,
             before_send=before_send,
             tenant_id=hook.tenant_id,
@@ -89,6 +90,8 @@ def send_signed(
         response_body=text.encode()[:KEPT_BODY_BYTES],
         reports_outage=response.headers.get(OUTCOME_HEADER) == "outage",
     )
+    if not result.is_unanswered:
+        message.group.answered_at = egress.clock()
     return result if reader is None else _add_handler_outcome(result, response, reader)
 
 

@@ -5,7 +5,8 @@ doubles after each batch that is answered quickly.
 
 A slow request does not hold back other events. But an endpoint with a single thread would queue
 them until they time out. So beside a slow request, the endpoint must first show that it has room,
-by finishing a request or by answering a challenge.
+by answering a challenge or a whole batch quickly. Within one batch, waiting for the others does not
+count against a request's timeout (`RequestGroup`).
 """
 
 from __future__ import annotations
@@ -30,11 +31,10 @@ BUSY_SECONDS = 30.0
 
 @dataclass(frozen=True, slots=True)
 class FinishedRequest:
-    """Whether the lease continues after a request, its duration, and its end on the relay's clock."""
+    """Whether the lease continues after a request, and the request's duration."""
 
     continues: bool
     seconds: float
-    ended_at: float
 
 
 class DeliveryWindow:
@@ -54,7 +54,7 @@ class DeliveryWindow:
         self.opened_at = self.renewed_at = clock()
         self._limit, self._clock = limit, clock
         self._running: dict[Future[FinishedRequest], Delivery] = {}
-        self._started_at = self._busy_until = -math.inf
+        self._busy_until = -math.inf
         self._has_answered = False
 
     @property
@@ -75,9 +75,9 @@ class DeliveryWindow:
         return self._clock() < self._busy_until
 
     def record_challenge(self, *, is_answered: bool) -> None:
-        """Make room for one more request after an answer, and halve the window otherwise."""
+        """Make room for at least one request after an answer, and halve the window otherwise."""
         if is_answered:
-            self.size, self._has_answered = len(self._running) + 1, True
+            self.size, self._has_answered = max(self.size, len(self._running) + 1), True
         else:
             self.size, self._busy_until = max(1, self.size // 2), self._clock() + BUSY_SECONDS
 
@@ -88,12 +88,12 @@ class DeliveryWindow:
     ) -> None:
         """Start a batch, and wait until it has ended or has turned out to be slow."""
         seconds = HEAD_START_SECONDS if self._running else SLOW_SECONDS
-        self._started_at, self._has_answered = self._clock(), False
         futures = start(batch)
         self._running.update(zip(futures, batch, strict=True))
         self.sent += len(batch)
         is_full = len(self._running) >= self.size
-        if not wait(futures, seconds).not_done and is_full:
+        self._has_answered = not wait(futures, seconds).not_done
+        if self._has_answered and is_full:
             self.size = max(self.size, min(2 * self.size, self._limit, MAX_BATCH_SIZE))
         self._collect_finished()
 
@@ -111,8 +111,6 @@ class DeliveryWindow:
                 continue
             request = future.result()
             self.has_lease &= request.continues
-            # The room that an earlier answer made may have been used already.
-            self._has_answered |= request.ended_at >= self._started_at
             self._busy_until = -math.inf
             if request.seconds >= SLOW_SECONDS:
                 self.size = min(self.size, in_use)

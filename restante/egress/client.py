@@ -33,6 +33,7 @@ from restante.egress.connection import (
     Connect,
     Connection,
     Deadline,
+    RequestGroup,
     Resolver,
 )
 from restante.egress.errors import CallFailed, FailureCause
@@ -272,6 +273,7 @@ class Egress:
         purpose: Purpose = Purpose.CALLBACK,
         total_seconds: float = TOTAL_SECONDS,
         response_seconds: float | None = None,
+        group: RequestGroup | None = None,
         larger_body: LargerBody | None = None,
         before_send: Callable[[], None] | None = None,
         tenant_id: bytes = SERVER,
@@ -287,6 +289,7 @@ class Egress:
             total_seconds: The deadline for the lookup, connection, request and response together.
             response_seconds: A separate deadline for the request and the response. `total_seconds`
                 then covers only the lookup and the connection.
+            group: The requests whose answers restart `response_seconds`.
             larger_body: An exception to the purpose's limit on the response body.
             before_send: Called after connecting. If it raises an exception, the request is not
                 sent. Its duration does not count against the deadline.
@@ -314,7 +317,7 @@ class Egress:
                 deadline.extend(hook_seconds)
                 started_at += hook_seconds
             if response_seconds is not None:
-                deadline.restart(response_seconds)
+                deadline.restart(response_seconds, group)
             with _wrap_unexpected_errors():
                 connection.send(message)
                 response = read_response(

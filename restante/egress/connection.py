@@ -19,6 +19,7 @@ from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import Any, Protocol, TypeVar
@@ -47,12 +48,22 @@ Lookup = Callable[..., list[tuple[Any, ...]]]
 Clock = Callable[[], float]
 
 
+@dataclass(slots=True)
+class RequestGroup:
+    """Requests that are sent to one server at once, and when the latest of them was answered.
+
+    A server with one thread works on them in turn, so each gets its time after that answer.
+    """
+
+    answered_at: float = -math.inf
+
+
 class Deadline:
     """The time limit that a request's lookup, connection and exchange share. `clock` must be monotonic."""
 
     def __init__(self, seconds: float, clock: Clock) -> None:
         self._clock = clock
-        self._end = clock() + seconds
+        self.restart(seconds)
 
     def next_timeout(self, step_seconds: float) -> float:
         """Return the timeout for the next step: `step_seconds`, or the remaining time if that is less.
@@ -60,7 +71,7 @@ class Deadline:
         Raises:
             CallFailed: The deadline has passed.
         """
-        remaining = self._end - self._clock()
+        remaining = max(self._end, self._group.answered_at + self._seconds) - self._clock()
         if remaining <= 0:
             raise CallFailed(FailureCause.TIMEOUT, "the request exceeded its total timeout")
         return min(step_seconds, remaining)
@@ -69,9 +80,10 @@ class Deadline:
         """Postpone the deadline, to exclude time that was spent on other work."""
         self._end += seconds
 
-    def restart(self, seconds: float) -> None:
-        """Set the deadline to `seconds` from now."""
-        self._end = self._clock() + seconds
+    def restart(self, seconds: float, group: RequestGroup | None = None) -> None:
+        """Set the deadline to `seconds` from now, or from a later answer in `group`."""
+        self._seconds, self._group = seconds, group or RequestGroup()
+        self._end: float = self._clock() + seconds
 
 
 class PooledResolver:
@@ -341,14 +353,21 @@ class _TcpConnection:
     def send(self, data: bytes) -> None:
         view = memoryview(data)
         while view:
-            self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
-            with _wrap_socket_errors():
-                view = view[self._socket.send(view[:CHUNK_BYTES]) :]
+            view = view[self._run_step(partial(self._socket.send, view[:CHUNK_BYTES])) :]
 
     def receive(self) -> bytes:
-        self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
+        return self._run_step(partial(self._socket.recv, CHUNK_BYTES))
+
+    def _run_step(self, step: Callable[[], StepResult]) -> StepResult:
         with _wrap_socket_errors():
-            return self._socket.recv(CHUNK_BYTES)
+            while True:
+                self._socket.settimeout(self._deadline.next_timeout(self._step_seconds))
+                try:
+                    return step()
+                except TimeoutError as error:
+                    # After the handshake, look at the deadline again, because it may have moved.
+                    if error.errno is not None or self._step_seconds < math.inf:
+                        raise
 
     def close(self) -> None:
         with suppress(OSError):

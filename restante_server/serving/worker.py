@@ -64,6 +64,7 @@ class RestanteWorker(GeventWorker):
     connections: OpenConnections
     wsgi: Any  # gunicorn does not declare a type for the application.
     _is_draining = False
+    _is_exiting = False
 
     def load_wsgi(self) -> None:
         super().load_wsgi()
@@ -84,6 +85,7 @@ class RestanteWorker(GeventWorker):
         try:
             super().run()
         finally:
+            self._is_exiting = True
             self.runtime.stop()
             # SQLite merges and deletes its write-ahead log when the last connection closes.
             self.runtime.state.database.engine.dispose()
@@ -130,6 +132,13 @@ class RestanteWorker(GeventWorker):
         if not self._is_draining:
             self._is_draining = True
             gevent.spawn(self._drain).link(lambda _: self._close_idle_connections())
+
+    def handle_quit(self, sig: int, frame: Any) -> None:
+        # Ctrl-C arrives from the terminal and from the master. A second exit would interrupt the
+        # jobs while they release their events.
+        if not self._is_exiting:
+            self._is_exiting = True
+            super().handle_quit(sig, frame)
 
     def _drain(self) -> None:
         if samples := self.runtime.state.sample_process:

@@ -74,6 +74,9 @@ def test_first_callback_takes_three_commands_and_one_click(tmp_path: Path) -> No
             submit(browser, run(checkout, register).split()[-1], "/approve")
             run(checkout, PUBLISH)
             wait_until(lambda: re.search(pattern(RECEIVED), receiver.tail()), "the event")
+            assert "already active" in run(checkout, register)
+            repeated = run(checkout, register)
+            assert (repeated.count("already active"), repeated.count("It replaces")) == (1, 1)
         finally:
             receiver.kill_group()
 

@@ -45,6 +45,8 @@ def test_callback_with_a_failed_challenge_is_listed_and_removed(
     (found,) = json.loads(run("list", "--json"))["callbacks"]
     assert (found["url"], found["mode"], found["projects"]) == (url, "deliver", [PROJECT])
     assert (found["timeout_seconds"], found["header_names"]) == (90, ["authorization"])
+    updated = json.loads(run("update", found["callback_id"], "--timeout=300", "--json"))
+    assert (updated["timeout_seconds"], updated["header_names"]) == (300, ["authorization"])
     assert "challenge_failed" in run("list")
     assert run("remove", found["callback_id"]) == f"Removed {found['callback_id']}.\n"
     assert run("list") == "No callbacks.\n"

@@ -44,7 +44,8 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
         "Blocked by the address policy",
         "failed the address policy",
         "The server does not allow requests to this URL, so it sent nothing. The host name must "
-        "resolve to public IP addresses only, unless RESTANTE_EGRESS_ALLOW lists it.",
+        "resolve to public IP addresses only, unless RESTANTE_EGRESS_ALLOW lists it. A local demo "
+        "allows the port after its own, so register the receiver again if that port has changed.",
     ),
     NetworkCause.CONNECT: CauseText(
         "Connection failed",
@@ -195,6 +196,14 @@ def explain_result(attempt: DeliveryAttempt) -> str:
         return (
             "Check that the endpoint uses the current secret, that its clock is correct, and that "
             "the callback has the headers that its gateway requires."
+        )
+    if (
+        attempt.status == HTTPStatus.SERVICE_UNAVAILABLE
+        and attempt.outcome is DeliveryOutcome.FAILED
+    ):
+        return (
+            "The endpoint or its proxy is unavailable. If the handler reported an outage, the "
+            "agent's page shows the reason. Otherwise, check their logs."
         )
     return _EXPLANATIONS[attempt.outcome]
 

@@ -128,6 +128,10 @@ export const callbacks = (core) => ({
   },
   list: async ({ project, ...query } = {}) =>
     listAll(core, `${core.agentPath}/callbacks`, "callbacks", { query, scope: callbackScope(project) }),
+  async update(callbackId, { project, ...changes } = {}) {
+    const path = `${core.agentPath}/callbacks/${segment(callbackId, "callback_id")}`;
+    return core.json("PATCH", path, { body: toFields(changes), scope: callbackScope(project), expects: "callback_id" });
+  },
   async delete(callbackId, { project, ...query } = {}) {
     const path = `${core.agentPath}/callbacks/${segment(callbackId, "callback_id")}`;
     const sent = core.json("DELETE", path, { query, scope: callbackScope(project), expects: "callback_id" });

@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from restante.callbacks.callbacks import CallbackTransition
 from restante.callbacks.relay import run_in_order
 from restante.callbacks.scheduler import Capacity
+from restante.egress.connection import Deadline
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
 from restante.models.callbacks import CallbackMode
@@ -299,3 +300,27 @@ def test_slow_responses_do_not_double_the_concurrency(hooks: Hooks, inbox: Agent
     for _ in range(4):
         inbox.publish()
     assert rounds(hooks) == [1] * 4
+
+
+@pytest.mark.parametrize(("status", "expected"), [(200, 60), (504, 15)])
+def test_answer_restarts_the_timeouts_of_its_batch(
+    hooks: Hooks, inbox: AgentInbox, status: int, expected: int
+) -> None:
+    deadlines: list[Deadline] = []
+
+    def connect(address: Any, target: Any, deadline: Deadline) -> Any:
+        deadlines.append(deadline)
+        return hooks.receiver(address, target, deadline)
+
+    def respond(body: dict[str, Any]) -> bytes:
+        if body["sequence_number"] < 3:
+            return http(b"")
+        hooks.clock.now += 45
+        return http(b"", status=status)
+
+    hooks.active(inbox)
+    hooks.egress.connect, hooks.receiver.answering = connect, respond
+    for _ in range(3):
+        inbox.publish()
+    assert rounds(hooks) == [1, 2]
+    assert [deadline.next_timeout(600) for deadline in deadlines[:2]] == [15, expected]

@@ -116,6 +116,10 @@ def test_exception_fails_the_attempt_with_its_trace(run: Run, kind: type[BaseExc
     assert "trace" not in run(raising(kind()), send_traces=False).json()["error"]
 
 
+def test_exit_names_the_web_servers_timeout(run: Run) -> None:
+    assert "gunicorn's --timeout" in run(raising(SystemExit(1))).json()["error"]["message"]
+
+
 def test_outage_errors_and_their_waits_are_reported(run: Run) -> None:
     assert run(raising(OSError()), outage_errors=[OSError]).status_code == 503
     assert run(raising(KeyError()), outage_errors=[OSError]).status_code == 422
@@ -143,7 +147,7 @@ def test_handler_is_stopped_at_the_timeout(post: Post, *, is_async: bool) -> Non
     def handle(delivery: Delivery) -> object:
         seen.append(delivery)
         if is_async:
-            return asyncio.sleep(30)
+            return asyncio.Event().wait()
         assert delivery.wait_stopped(30)
         return None
 

@@ -310,6 +310,7 @@ test("options are renamed at every level, and the application's data never is", 
 test("the callback methods request their own scope", async () => {
   const { callbacks } = createClient(ACCOUNTS.names);
   assert.deepEqual(await callbacks.list({ project }), []);
+  await assert.rejects(callbacks.update(`cb_${"0".repeat(32)}`, { project, timeoutSeconds: 90 }), NotFound);
   await assert.rejects(callbacks.delete(`cbk_${"0".repeat(32)}`, { project }), NotFound);
   const created = callbacks.create("https://10.0.0.1/", "s".repeat(32), { projects: [project], maxInFlight: 1 });
   await assert.rejects(created, (error) => error.status === 422 && error.slug !== "validation-error");

@@ -39,12 +39,16 @@ from restante_agent.errors import Stopped
 from restante_agent.protocol.tracing import trace_handler
 from restante_agent.types import ClaimedEvent, StopReason
 from restante_agent.types.decoding import decode
-from restante_agent.types.outcomes import Action, Ask, Turn
+from restante_agent.types.outcomes import Action, Ask, AttemptFailed, Turn
 from restante_agent.worker import actions
 from restante_agent.worker.agent import await_in_context, get_call_soon
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
 
 _DEFAULT_TIMEOUT_SECONDS = 60
+_EXITED = (
+    "The handler exited with {code!r}. If it did not call sys.exit, the web server stopped it."
+    " Raise the web server's timeout, such as gunicorn's --timeout."
+)
 _NOT_AN_EVENT = (
     "Receiver handles events, but this request is a notification. Register the callback with the"
     " mode deliver, or use Verifier."
@@ -158,6 +162,10 @@ class Receiver:
             return actions.action_for_result(delivery, result)
         except checks.HandlerDidNotRun as error:
             return actions.make_outage(error, None)
+        except SystemExit as error:
+            failure = AttemptFailed("SystemExit", _EXITED.format(code=error.code))
+            failure.__cause__ = error
+            return actions.handle_error(delivery, failure, ())
         except BaseException as error:
             if actions.is_interruption(error):
                 raise

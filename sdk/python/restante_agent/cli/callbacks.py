@@ -13,10 +13,23 @@ from restante_agent.cli.options import Connection, option_with_default, pass_con
 from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import parse_headers
+from restante_agent.types import Callback
 
 _TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
 project_option = click.option(
     "--project", required=True, help="A project in which the agent has the callback scope."
+)
+timeout_option = click.option(
+    "--timeout",
+    "timeout_seconds",
+    type=int,
+    help="Seconds that the endpoint may work on an event, from 1 to 600. A new callback has 60.",
+)
+headers_option = click.option(
+    "--headers-file",
+    type=_TEXT_FILE,
+    help="File of up to five `Name: value` lines for the endpoint's gateway, such as"
+    " Authorization, or - for stdin.",
 )
 
 
@@ -40,18 +53,8 @@ def callback() -> None:
     help="File whose first line is the secret with which the endpoint verifies deliveries."
     f" Default: {SECRET_VARIABLE}.",
 )
-@click.option(
-    "--timeout",
-    "timeout_seconds",
-    type=int,
-    help="Seconds that the endpoint may work on an event, from 1 to 600. Default: 60.",
-)
-@click.option(
-    "--headers-file",
-    type=_TEXT_FILE,
-    help="File of up to five `Name: value` lines for the endpoint's gateway, such as"
-    " Authorization, or - for stdin.",
-)
+@timeout_option
+@headers_option
 @option_with_default(
     "--mode",
     type=click.Choice(["deliver", "notify"]),
@@ -71,14 +74,41 @@ def register_callback(
     ENDPOINT is an HTTPS URL. It must already be running, because the server sends it a challenge.
     """
     secret = _read_secret(signing_secret_file)
-    headers = parse_headers(headers_file.read(), "--headers-file") if headers_file else None
+    headers = _read_headers(headers_file)
     created = connection.client.callbacks.create(endpoint, secret, headers=headers, **options)
     connection.print_result(
         created.raw, f"Registered {created.callback_id}. Its status is {created.status}."
     )
-    if created.status == "pending_approval" and not connection.as_json:
+    if created.status != "pending_approval":
+        return
+    notes = _remove_duplicates(connection, created, options["projects"][0])
+    if not connection.as_json:
         page = f"{connection.client.session.base_url}/callbacks/{created.callback_id}"
-        print_text(f"Next, a tenant admin must approve it at {page}")
+        for line in (*notes, f"Next, a tenant admin must approve it at {page}"):
+            print_text(line)
+
+
+def _remove_duplicates(connection: Connection, created: Callback, project: str) -> list[str]:
+    """Remove earlier requests to approve the same callback. Return a note on each duplicate."""
+    callbacks, notes = connection.client.callbacks, []
+    for other in callbacks.list(project=project):
+        if other.callback_id == created.callback_id:
+            break  # The list is oldest first.
+        if (other.url, other.mode, other.projects) != (created.url, created.mode, created.projects):
+            continue
+        if other.status == "pending_approval":
+            callbacks.delete(other.callback_id, project=project)
+            notes.append(f"It replaces {other.callback_id}, which was not approved yet.")
+        elif other.status == "active":
+            notes.append(
+                f"{other.callback_id} is already active for this URL, so remove one of the two."
+                " To change its timeout or headers, use `restante-agent callback update`."
+            )
+    return notes
+
+
+def _read_headers(file: TextIO | None) -> dict[str, str] | None:
+    return parse_headers(file.read(), "--headers-file") if file else None
 
 
 def _read_secret(file: TextIO | None) -> str:
@@ -100,6 +130,31 @@ def list_callbacks(connection: Connection, project: str) -> None:
     found = connection.client.callbacks.list(project=project)
     rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
     connection.print_list("callbacks", found, ["callback", "status", "mode", "url"], rows)
+
+
+@callback.command("update")
+@click.argument("callback_id")
+@project_option
+@timeout_option
+@headers_option
+@pass_connection
+def update_callback(
+    connection: Connection,
+    callback_id: str,
+    project: str,
+    timeout_seconds: int | None,
+    headers_file: TextIO | None,
+) -> None:
+    """Change a callback's timeout or headers. It stays approved."""
+    if timeout_seconds is None and headers_file is None:
+        raise click.UsageError("There is nothing to change. Pass --timeout or --headers-file.")
+    updated = connection.client.callbacks.update(
+        callback_id,
+        project=project,
+        timeout_seconds=timeout_seconds,
+        headers=_read_headers(headers_file),
+    )
+    connection.print_result(updated.raw, f"Updated {callback_id}.")
 
 
 @callback.command("remove")

@@ -1,4 +1,4 @@
-"""Register, list and remove callbacks."""
+"""Register, list, update and remove callbacks."""
 
 from __future__ import annotations
 
@@ -71,6 +71,26 @@ class Callbacks(Resource[Mode]):
         """Return the agent's callbacks. `project` is any in which it has the callback scope."""
         request = _with_callback_scope(build_get(self._path("callbacks")), project)
         return list_all(request, "callbacks", Callback)
+
+    @endpoint
+    def update(
+        self,
+        callback_id: str,
+        *,
+        project: str,
+        timeout_seconds: int | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> Call[Callback]:
+        """Change a callback's timeout or replace its headers, which needs no new approval.
+
+        `project` is as for `list`. Raises NotFound or ValidationFailed.
+        """
+        path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
+        body = build_body(
+            timeout_seconds=timeout_seconds, headers=None if headers is None else dict(headers)
+        )
+        request = Request(method="PATCH", path=path, body=body)
+        return Call(_with_callback_scope(request, project), build_parser(Callback))
 
     @endpoint
     def delete(self, callback_id: str, *, project: str) -> Call[RemovedCallback]:

@@ -62,7 +62,7 @@ def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
     assert {
         path.relative_to(ROOT).as_posix() for path in paths if reads.search(path.read_text())
     } == {
-        "blueprints/agents/settle.py",
+        "restante/inbox/leasing/schemas.py",
         "restante/inbox/failures.py",
         "restante/models/inbox.py",
         "restante/reporting/event_detail.py",
