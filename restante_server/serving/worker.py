@@ -134,11 +134,16 @@ class RestanteWorker(GeventWorker):
             gevent.spawn(self._drain).link(lambda _: self._close_idle_connections())
 
     def handle_quit(self, sig: int, frame: Any) -> None:
-        # Ctrl-C arrives from the terminal and from the master. A second exit would interrupt the
-        # jobs while they release their events.
+        gevent.spawn(self._quit)
+
+    def _quit(self) -> None:
+        """Leave `run` at once, but never interrupt the jobs while they release their events.
+
+        Ctrl-C arrives twice: from the terminal and from the master.
+        """
         if not self._is_exiting:
-            self._is_exiting = True
-            super().handle_quit(sig, frame)
+            self._is_exiting, self.alive = True, False
+            raise SystemExit(0)  # gevent passes this to the main greenlet.
 
     def _drain(self) -> None:
         if samples := self.runtime.state.sample_process:
