@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, LargeBinary, String, select
+from sqlalchemy import Engine, LargeBinary, String, func, select
 
 from blueprints.mcp.resources import PENDING_URI
 from restante.bulk.runner import BatchConflict, run_batch
@@ -15,6 +15,7 @@ from restante.erasure import agents
 from restante.ids import Prefix, decode_id
 from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
+from restante.models.callbacks import Callback
 from restante.models.inbox import InboxEvent
 from restante.models.types import as_stored
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
@@ -40,7 +41,7 @@ ERASED_COLUMNS = {
     "a2a_task": "context_id",
     "archived_event": "envelope payload result progress",
     "assignment": "envelope payload result reason",
-    "callback": "url",
+    "callback": "url header_names",
     "event_content": "envelope payload result progress question answer",
     "event_failure": "code message trace",
     "event_history": "consumer reason reference",
@@ -76,7 +77,8 @@ OTHER_COLUMNS = {
     "agent_inbox": "sender type",
     "archived_event": "sender type",
     "assignment": "candidates capability",
-    "callback": "challenge_certificate_names projects status_reason",
+    "callback": "challenge_certificate_names challenge_detail projects status_reason "
+    "headers_encrypted",  # It is erased, but no marker can be found in a ciphertext.
     "event_content": "options",
     "event_run": "earlier",
     "inbox": "skips",
@@ -188,7 +190,12 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     turn = {"memory": [{"project": "main", "key": marker, "value": {"text": marker}}]}
     assert agent.post("A/inbox/turn", turn, headers={"Idempotency-Key": "k"}).status_code == 200
     call_out_to(world)
-    registered(agent, mode="notify", url=f"https://{tenant}.example.com/{marker}")
+    registered(
+        agent,
+        mode="notify",
+        url=f"https://{tenant}.example.com/{marker}",
+        gateway_headers={marker: marker},
+    )
     amend = {"event_ids": [rejected], "amend": {"payload": {"text": marker}}, "force": True}
     assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
     assert peer.get(f"events/{failed['event_id']}").json["last_error"]["message"] == marker
@@ -245,6 +252,8 @@ def test_interrupted_agent_erasure_leaves_no_marker_and_spares_other_tenants(
             break
 
     assert find_marker(database, MARKER) == set()
+    with_headers = select(func.count(Callback.headers_encrypted))
+    assert database.run(lambda s: s.scalar(with_headers)) == 1  # The rival's.
     after = dump_tables(database)
     for table, rows in rival_rows.items():
         assert {*rows} & {*before[table]} <= {*after[table]}, table

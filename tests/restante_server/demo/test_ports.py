@@ -11,6 +11,8 @@ import pytest
 from restante_server.config import load_settings
 from restante_server.demo.ports import is_local_only, load_running_policy, open_demo_ports
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("overrides", "host", "expected"),
