@@ -289,7 +289,7 @@ def prune_callbacks(session: Session) -> int:
 def _describe_config(config: CallbackConfig) -> str:
     """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
     text = f"mode {config.mode}, host {config.target.authority}"
-    return f"{text}, headers {' '.join(config.headers)}" if config.headers else text
+    return f"{text}, gateway headers: {len(config.headers)}" if config.headers else text
 
 
 SUSPENDED_EVENT_TYPE = "callback_suspended"
