@@ -27,7 +27,8 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    attempts = sa.table("restante_callback_attempt", sa.column("outcome"))
+    attempts = sa.table("restante_callback_attempt", sa.column("outcome"), sa.column("cause"))
+    op.execute(attempts.update().where(attempts.c.cause == "shutdown").values(cause=None))
     op.execute(attempts.update().where(attempts.c.outcome == "released").values(outcome="accepted"))
     op.drop_column(FAILURES, "was_unanswered")
     for name in ("timeout_seconds", "header_names", "headers_encrypted", "challenge_detail"):

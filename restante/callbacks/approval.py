@@ -245,9 +245,18 @@ def _next_challenge_time(hook: Callback, transition: CallbackTransition, now: da
 
 
 def _check_no_overlap(session: Session, hook: Callback) -> None:
-    """Raise CallbackConflict if another active callback delivers any of the same projects."""
+    if (other := find_overlapping_callback(session, hook)) is not None:
+        raise CallbackConflict(
+            f"The active callback {other.public_id} already delivers this agent's events for "
+            "one of these projects. Suspend or reject that callback first.",
+            callback_id=other.public_id,
+        )
+
+
+def find_overlapping_callback(session: Session, hook: Callback) -> Callback | None:
+    """Return another active callback of the agent that delivers any of the same projects."""
     if hook.mode is not CallbackMode.DELIVER:
-        return
+        return None
     others = select_callbacks().where(
         Callback.agent_id == hook.agent_id,
         Callback.status == CallbackStatus.ACTIVE,
@@ -257,8 +266,5 @@ def _check_no_overlap(session: Session, hook: Callback) -> None:
     for other in session.scalars(others).all():
         ours, theirs = hook.projects, other.projects
         if ours is None or theirs is None or set(ours) & set(theirs):
-            raise CallbackConflict(
-                f"The active callback {other.public_id} already delivers this agent's events for "
-                "one of these projects. Suspend or reject that callback first.",
-                callback_id=other.public_id,
-            )
+            return other
+    return None

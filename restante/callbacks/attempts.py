@@ -136,6 +136,16 @@ def release_event(session: Session, delivery: Delivery) -> None:
         _try_settle(session, delivery, release)
 
 
+def record_shutdown(session: Session, lease: CallbackLease, delivery: Delivery) -> None:
+    """Record a request that a stopping relay abandons. The circuit stays as it is."""
+    release_event(session, delivery)
+    now = database_now(session)
+    seconds = max(0.0, (now - delivery.now).total_seconds())
+    result = DeliveryResult(DeliveryOutcome.FAILED, None, seconds, cause=NetworkCause.SHUTDOWN)
+    columns = {"event_id": delivery.event_id, "at": now, "attempt": delivery.attempt}
+    insert_attempt(session, new_id(), lease.callback.id, result, **columns)
+
+
 def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle: bool) -> None:
     """End a lease. The callback is due again immediately, or after a pause if it was idle."""
     query = select(Callback).where(Callback.callback_id == lease.callback.id)

@@ -24,7 +24,7 @@ from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.callbacks import scheduler
 from restante.callbacks.approval import CHALLENGE_RETRY_DELAY, record_challenge
-from restante.callbacks.attempts import end_lease, record_attempt, release_event
+from restante.callbacks.attempts import end_lease, record_attempt, record_shutdown, release_event
 from restante.callbacks.bad_events import is_backlog_failing
 from restante.callbacks.challenge import ChallengeFailure, new_challenge
 from restante.callbacks.challenger import Challenger
@@ -297,7 +297,7 @@ class Relay:
             window.wait()
             self._renew_if_due(lease, window)
         for delivery in window.running:
-            self._run_with_retry(lease, partial(release_event, delivery=delivery))
+            self._run_with_retry(lease, partial(record_shutdown, lease=lease, delivery=delivery))
 
     def _renew_if_due(self, lease: scheduler.CallbackLease, window: DeliveryWindow) -> None:
         now, interval = self.clock(), scheduler.LEASE_DURATION / RENEWALS_PER_LEASE

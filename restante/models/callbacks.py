@@ -56,6 +56,7 @@ class NetworkCause(StrEnum):
     TLS = "tls"
     TIMEOUT = "timeout"
     PROTOCOL = "protocol"
+    SHUTDOWN = "shutdown"  # The relay stopped while the request was open.
 
 
 class Circuit(StrEnum):

@@ -72,6 +72,7 @@ def test_first_callback_takes_three_commands_and_one_click(tmp_path: Path) -> No
         try:
             wait_until(lambda: "Running on" in receiver.tail(), "the receiver to start")
             submit(browser, run(checkout, register).split()[-1], "/approve")
+            assert "Publish an event" in browser.get(f"{checkout.url}/callbacks").text
             run(checkout, PUBLISH)
             wait_until(lambda: re.search(pattern(RECEIVED), receiver.tail()), "the event")
             assert "already active" in run(checkout, register)

@@ -65,6 +65,12 @@ CAUSES: dict[NetworkCause | None, CauseText] = {
         "The endpoint stalled or was too slow. A delivery may take the callback's timeout_seconds, "
         f"a test {TEST_TIMEOUT_SECONDS} seconds and a challenge {CHALLENGE_TIMEOUT_SECONDS:.0f}.",
     ),
+    NetworkCause.SHUTDOWN: CauseText(
+        "Interrupted by a shutdown",
+        "ended with a shutdown of Restante",
+        "Restante stopped before the endpoint responded. It sends the event again without using "
+        "an attempt, so the work may run twice.",
+    ),
     NetworkCause.PROTOCOL: CauseText(
         "Invalid response",
         "got no valid HTTP response",

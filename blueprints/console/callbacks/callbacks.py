@@ -22,7 +22,7 @@ from blueprints.console.common.new_secrets import redirect_with_secret, take_sec
 from blueprints.console.common.responses import render_form_error
 from restante import errors
 from restante.audit.listing import list_entries
-from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision
+from restante.callbacks.approval import MAX_REASON_LENGTH, apply_decision, find_overlapping_callback
 from restante.callbacks.attempts import list_attempts
 from restante.callbacks.callbacks import CallbackTransition, list_for_review, read_callback
 from restante.callbacks.diagnostics import read_attempt
@@ -112,6 +112,7 @@ def _render_callback(
     )
     history = list_entries(session, admin.tenant_id, limit=MAX_AUDIT_ENTRIES, target=callback_id)
     (health,) = load_health(session, admin, [callback])
+    can_activate = callback.status in (PENDING, CallbackStatus.SUSPENDED)
     return render_form(
         "console/callbacks/callback.html",
         error=error,
@@ -131,6 +132,7 @@ def _render_callback(
         history=history.items,
         more_history=history.next_token is not None,
         names=load_names(session, [entry.actor_id for entry in history.items]),
+        overlapping=find_overlapping_callback(session, callback) if can_activate else None,
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,

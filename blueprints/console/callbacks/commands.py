@@ -1,4 +1,4 @@
-"""Build the commands for a first callback, which an empty list of callbacks shows."""
+"""Build the commands for a first callback, which the demo and an empty list of callbacks show."""
 
 from __future__ import annotations
 

@@ -149,7 +149,7 @@ def callbacks(session: Session, agent_id: str) -> Response:
         inbox,
         "callbacks",
         listed=load_health(session, current_user.admin, page.items),
-        commands=None if page.items else load_agent_commands(session, inbox.agent.id),
+        commands=load_agent_commands(session, inbox.agent.id),
     )
 
 

@@ -156,8 +156,10 @@ def test_stop_hands_an_open_request_to_the_next_relay_without_an_attempt(
     assert (endpoint.read(1), endpoint.working) == (("pending", 0), {1})
     endpoint.pass_time(2)
     assert len(endpoint.hooks.relay().acquire_leases(Capacity()).leases) == 1
+    assert endpoint.hooks.attempts(endpoint.callback) == [("failed", None)]
+    assert endpoint.hooks.row(endpoint.callback).failures == 0
     endpoint.gates[1].set()
-    wait_until(lambda: endpoint.hooks.attempts(endpoint.callback), "the late response")
+    wait_until(lambda: len(endpoint.hooks.attempts(endpoint.callback)) == 2, "the late response")
     assert endpoint.read(1) == ("pending", 0)
 
 

@@ -155,7 +155,9 @@ def test_decision_without_valid_reason_returns_422(setup: CallbackSetup, why: st
 def test_conflicting_decision_returns_409_with_explanation(setup: CallbackSetup) -> None:
     first = registered(setup.agent)
     second = registered(setup.agent, url="https://b.example.com/in")
+    assert "Another callback" not in setup.page(second)
     assert setup.does(first, "approve").status_code == 303
+    assert "Another callback already delivers" in setup.page(second)
     response = setup.does(second, "approve", why="the other one")
     assert response.status_code == 409
     assert "already delivers this agent" in setup.admin.page.text
