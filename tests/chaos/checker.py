@@ -60,6 +60,11 @@ class Run:
         """Return a field of the publication that created this event, or None."""
         return None if row.report_of else self.items.get(row.name, {}).get(field)
 
+    def can_expire(self, row: Row) -> bool:
+        """Return whether an event has a deadline. A question also has the deadline of its asker."""
+        askers = (self.rows[asker] for (asker, _), asked in self.questions.items() if asked is row)
+        return bool(self.option(row, "expires_in_seconds")) or any(map(self.can_expire, askers))
+
 
 def violations(calls: list[Call], state: DatabaseState) -> list[Violation]:
     """Return all violations in a run."""
@@ -418,7 +423,7 @@ def no_unrequested_changes(run: Run) -> Iterator[str]:
         may_be_cancelled = row.event_id in cancelled or run.option(row, "supersedes_key")
         if row.status == "cancelled" and not may_be_cancelled:
             yield f"{row.event_id} is cancelled, but no client cancelled it."
-        if row.status == "expired" and not run.option(row, "expires_in_seconds"):
+        if row.status == "expired" and not run.can_expire(row):
             yield f"{row.event_id} expired, but it has no expiration time."
         if row.redriven and row.event_id not in redriven:
             yield f"{row.event_id} was redriven, but no client requested a redrive."

@@ -57,6 +57,8 @@ UNSETTLED = (
     f" WHERE state < 5 AND max_attempts <> {BAD_WEBHOOK_ATTEMPTS})"
     " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
 )
+UNRELEASED_KEYS = "SELECT COUNT(*) FROM restante_timer_entry WHERE due_at < '2000-01-02'"
+"""Counts the completed events whose ack left their ordering key to a timer (`indexes.AT_ONCE`)."""
 UNSETTLED_KINDS = {
     "for a callback": "max_attempts = 100",
     "behind an ordering key": "state = 2",
@@ -250,7 +252,8 @@ def _drain(deployment: SystemUnderTest) -> list[Violation]:
     deployment.stop_file.touch()
 
     def left() -> int:
-        return len(deployment.running("producer")) + deployment.number(UNSETTLED)
+        producers = len(deployment.running("producer"))
+        return producers + deployment.number(UNSETTLED) + deployment.number(UNRELEASED_KEYS)
 
     found = []
     open_ones = left()
@@ -278,6 +281,7 @@ def _describe_unsettled(deployment: SystemUnderTest) -> str:
         )
         for kind, sql in UNSETTLED_KINDS.items()
     }
+    counts["completed but holding a key"] = deployment.number(UNRELEASED_KEYS)
     return _format_counts(Counter(counts))
 
 
