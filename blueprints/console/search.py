@@ -79,11 +79,15 @@ _EVENT_VALUES = {
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """A link to something that was found. An error has `error` in place of a `text`."""
+    """A link to something that was found. An error has `error` in place of a `text`.
+
+    Titles and errors can repeat, so their results have an `event_id` that tells them apart.
+    """
 
     url: str
     text: str = ""
     error: ErrorMatch | None = None
+    event_id: str | None = None
 
 
 @blueprint.get("/search")
@@ -100,10 +104,12 @@ def index(session: Session) -> ResponseReturnValue:
         return redirect(groups["Agents"][0].url, 303)
     if list(groups) == ["Events"] and len(groups["Events"]) == 1:
         return redirect(groups["Events"][0].url, 303)
+    event_ids = [each.event_id for results in groups.values() for each in results if each.event_id]
     return render_template(
         "console/search.html",
         q=query,
         groups=groups,
+        labels=load_labels(session, current_user.admin, event_ids),
         limit=MAX_RESULTS,
         scanned=SCAN_LIMIT,
         scanned_to=scanned_to and scanned_to.available_at,
@@ -173,14 +179,17 @@ def _iter_groups(
             named = search_by_name(session, admin, prefix, query, limit=limit)
             links = [Result(_build_url(Location(prefix, each.id)), each.name) for each in named]
             yield _PAGES[prefix].title, links
-    titles = values.titles.items()
-    yield "Event titles", [Result(_build_url(Location(Prefix.EVENT, i)), t) for i, t in titles]
+    titles = [
+        Result(_build_url(Location(Prefix.EVENT, event_id)), title, event_id=event_id)
+        for event_id, title in values.titles.items()
+    ]
+    yield "Event titles", titles
     for field, (title, endpoint) in _EVENT_VALUES.items():
         path, found = url_for(endpoint), values.by_field[field]
         yield title, [Result(with_query(path, {field: value}), value) for value in found]
     if current_user.can(Permission.QUARANTINE_READ):
         errors = search_errors(session, admin, query, limit=limit)
-        yield "Errors", [Result(_build_error_url(error), error=error) for error in errors]
+        yield "Errors", [_build_error_result(error) for error in errors]
 
 
 def _load_event_results(session: Session, event_ids: list[str]) -> list[Result]:
@@ -197,7 +206,9 @@ def _build_url(location: Location) -> str:
     return url_for(f"console.{page.endpoint}", **values)
 
 
-def _build_error_url(error: ErrorMatch) -> str:
+def _build_error_result(error: ErrorMatch) -> Result:
     if error.is_quarantined:
-        return url_for("console.quarantine.show_cause", signature=error.failure_signature)
-    return url_for("console.events.show", event_id=error.event_id)
+        url = url_for("console.quarantine.show_cause", signature=error.failure_signature)
+    else:
+        url = url_for("console.events.show", event_id=error.event_id)
+    return Result(url, error=error, event_id=error.event_id)

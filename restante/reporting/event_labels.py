@@ -30,6 +30,7 @@ class EventLabel:
     """An event's name, its title unless it is redacted, its run, and how it ended."""
 
     name: str = "Deleted event"
+    number_and_type: str = ""
     title: str | None = None
     run: ClaimReport | None = None
     is_superseded: bool = False
@@ -50,6 +51,7 @@ def load_labels(
         label, envelope = by_id[row.event_id], orjson.loads(row.envelope)
         label.title = None if is_redacted else envelope.get("title")
         label.name = name_event(label.title, envelope["type"], row.sequence_number)
+        label.number_and_type = name_event(None, envelope["type"], row.sequence_number)
     for run in load_runs(session, ids):
         by_id[run.event_id].run = run
     for event_id in session.scalars(_DECLINED.where(InboxEvent.event_id.in_(ids))):

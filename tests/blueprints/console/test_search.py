@@ -16,7 +16,7 @@ def search(browser: Browser, text: str) -> dict[str, list[str]]:
     """Return the texts of the results by the title of their group."""
     assert browser.get("/search", query_string={"q": text}).status_code == 200
     groups = browser.page.one("main").all("section")
-    return {group.one("h2").text: [item.text for item in group.all("li")] for group in groups}
+    return {group.one("h2").text: [item.text for item in group.all("div")] for group in groups}
 
 
 def test_search_finds_parts_of_names_and_event_fields(
@@ -118,7 +118,8 @@ def test_search_finds_titles_unless_they_are_hidden(
     operator = signed_in(world, email="operator@example.com")
     found = {"Event titles": ["Slow <login> page", "Check the login later"]}
     assert search(operator, "LOGIN") == found
-    assert operator.page.one("a", href=f"/events/{event['event_id']}")
+    link = operator.page.one("a", href=f"/events/{event['event_id']}")
+    assert link.text.endswith(f"#1 note · {event['event_id']}")
     admin.get("/settings")
     admin.send("/settings", redacted_paths="/iban")
     assert (search(admin, "login"), search(operator, "login")) == (found, {})
