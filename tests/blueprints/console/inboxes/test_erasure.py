@@ -29,7 +29,7 @@ def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(
 
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
     assert "Erase…" in admin.get(path).text
-    admin.get(f"{path}/erase")
+    assert "The title, payload" in admin.get(f"{path}/erase").text
     assert admin.send(f"{path}/erase", why=" ").status_code == 422
     assert admin.send(f"{path}/erase", why="Request 4711").headers["Location"] == path
     assert "This event was erased." in admin.follow().text
