@@ -53,6 +53,17 @@ def test_trace_is_stored_once_and_shown_only_by_an_audited_read(
     assert actions(world)[-1] == ("payload.read", "done")
 
 
+def test_error_code_links_to_the_quarantine_only_after_the_last_attempt(
+    world: World, alice: Caller
+) -> None:
+    (event,) = alice.publish(alice, max_attempts=2)
+    browser = signed_in(world)
+    for links in ([], ["KeyError"]):
+        fail_next(alice)
+        browser.get(f"/events/{event['event_id']}")
+        assert [link.text for link in browser.page.one("div", id="last-error").all("a")] == links
+
+
 def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
     reads = re.compile(
         r'(?<!telemetry)(?<!sdk)\.trace\b|"trace"|trace: Mapped|select\(\s*EventFailure(\.__table__)?[,)]'
