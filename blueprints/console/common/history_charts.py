@@ -216,10 +216,10 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
         for rank in (50, 95, 99)
     ]
     return {
-        "depth": Chart("Inbox depth", "depth", "Latest", depth),
+        "depth": Chart("Inbox depth", "depth", "Last sample", depth),
         "throughput": Chart("Arrivals and completions", "count", "Total", throughput),
         "failures": Chart("Failures", "count", "Total", failures),
-        "age": Chart("Oldest pending event", "age", "Latest", age),
+        "age": Chart("Oldest pending event", "age", "Last sample", age),
         "latency": Chart("End-to-end latency", "latency", "Overall", latency),
     }
 

@@ -52,6 +52,7 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
             assert read_legend(browser, "depth") == [
                 *("Pending 3", "In progress 0", "Scheduled 0", "Quarantined 1")
             ]
+            assert browser.page.one("div", id="depth-data").text.endswith("Last sample")
             assert read_legend(browser, "throughput") == ["Arrived 6", "Completed 2"]
             assert read_legend(browser, "failures") == [
                 *("Failed attempts 1", "Expired leases 0", "Callback errors 0", "Quarantined 1")
