@@ -65,6 +65,7 @@ def install(app: Flask) -> None:
         duration=filters.duration,
         full_stop=filters.full_stop,
         plural=filters.plural,
+        consumer_label=filters.consumer_label,
         term=filters.term,
         milliseconds=filters.milliseconds,
         with_query=filter_bar.with_query,

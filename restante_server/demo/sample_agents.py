@@ -24,6 +24,7 @@ from restante_agent import Agent, Ask, Client, Delivery, NotFound, Publication, 
 from restante_agent.callbacks import Receiver
 
 PROJECT = "demo"
+CONSUMER = "sample-worker"
 RETRY_SECONDS = 5
 FIRST_SLEEP_SECONDS = 15
 SLEEP_SECONDS = 45
@@ -90,13 +91,14 @@ def review_change(delivery: Delivery) -> Ask | dict[str, Any]:
 
 def run_worker(client: Client, handler: Callable[[Delivery], object]) -> None:
     """Stay connected, and handle each event when it arrives."""
-    Agent(client, handler).run(handle_signals=False)
+    Agent(client, handler, consumer=CONSUMER).run(handle_signals=False)
 
 
 def run_indexer(client: Client) -> None:
     """Catch up and stay connected. This raises `InsufficientScope` until an admin grants `claim`."""
     client.forget_tokens()  # Only a new token has the scopes that were granted since the last try.
-    Agent(client, simulate_work, stream=False).run(until_empty=True, handle_signals=False)
+    agent = Agent(client, simulate_work, consumer=CONSUMER, stream=False)
+    agent.run(until_empty=True, handle_signals=False)
     run_worker(client, simulate_work)
 
 
@@ -104,7 +106,7 @@ def run_translator(client: Client) -> None:
     """Stay offline like a closed laptop, and wake up now and then to empty the inbox."""
     time.sleep(FIRST_SLEEP_SECONDS)
     while True:
-        Agent(client, simulate_work).run(until_empty=True, handle_signals=False)
+        Agent(client, simulate_work, consumer=CONSUMER).run(until_empty=True, handle_signals=False)
         time.sleep(SLEEP_SECONDS)
 
 
@@ -123,7 +125,8 @@ def run_billing(client: Client, shop: Client) -> None:
             for number, invoice in enumerate(INVOICES, start=1001)
         ]
         shop.publish_many(invoices, idempotency_key="invoices")
-        Agent(client, check_invoice_with_bugs).run(until_empty=True, handle_signals=False)
+        agent = Agent(client, check_invoice_with_bugs, consumer=CONSUMER)
+        agent.run(until_empty=True, handle_signals=False)
         shop.memory.put(PROJECT, "has-sent-invoices", value=True)
     run_worker(client, check_invoice)
 

@@ -142,6 +142,14 @@ def term(name: str) -> str:
     return _TERMS.get(name, name)
 
 
+def consumer_label(name: str | None) -> str | None:
+    """Return a consumer's name for display. A callback is named by the end of its ID."""
+    kind, _, callback_id = (name or "").partition(":")
+    if kind == "callback" and decode_id(Prefix.CALLBACK, callback_id):
+        return f"Webhook callback {callback_id[-6:]}"
+    return name
+
+
 def plural(count: int, noun: str, plural_noun: str = "") -> str:
     """Format a count with its noun, such as `1 event` or `1,200 events`."""
     return f"{count:,} {noun if count == 1 else plural_noun or noun + 's'}"

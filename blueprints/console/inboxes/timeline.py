@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from itertools import groupby, pairwise
 from typing import Any
 
+from blueprints.console.common.filters import consumer_label
 from restante.lifecycle import Status
 from restante.reporting.event_detail import EventDetail
 from restante.reporting.event_questions import AskedQuestion
@@ -168,7 +169,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             title=title,
             at=datetime.fromisoformat(step["at"].removesuffix("Z")),
             generation=(step["generation"] or None) if event.first_claimed_at else None,
-            actor=step.get("actor") or step["consumer"],
+            actor=step.get("actor") or consumer_label(step["consumer"]),
             outcome=step.get("outcome"),
             reference=step.get("reference"),
             quoted=None if step["kind"] == "asked" else reason,

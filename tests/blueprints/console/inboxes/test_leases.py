@@ -34,7 +34,14 @@ def test_lease_is_released_once_from_the_event_page(
     assert (actions(world).count(("event.release", "done")), alice.claim()) == (1, [])
 
 
-@pytest.mark.parametrize(("consumer", "label"), [("laptop", "laptop"), (None, "unnamed consumers")])
+@pytest.mark.parametrize(
+    ("consumer", "label"),
+    [
+        ("laptop", "laptop"),
+        (None, "unnamed consumers"),
+        (f"callback:cb_{'0' * 26}12abcd", "Webhook callback 12abcd"),
+    ],
+)
 def test_all_leases_of_one_consumer_are_released(
     world: World, alice: Caller, bob: Caller, consumer: str | None, label: str
 ) -> None:
@@ -45,6 +52,7 @@ def test_all_leases_of_one_consumer_are_released(
     browser, action = signed_in(world), f"/inboxes/{alice.id}/release"
     browser.get(f"/inboxes/{alice.id}/in-flight")
     follow_link(browser, f"Release all held by {label}…")
+    assert "callback:" not in browser.page.text
     leases = [field.attributes["value"] for field in browser.page.all("input", name="lease")]
     browser.send(action, lease=leases)
     browser.follow()
