@@ -103,7 +103,7 @@ _FIXED_TEXTS = {
     Condition.AGENT_PAUSED: "events stay in the inbox until the agent is resumed.",
     Condition.MISSING_SCOPES: "the agent lacks the required scopes.",
     Condition.RESUMED: "no delivery has been attempted since the last failure.",
-    Condition.NEVER_DELIVERED: "the callback is active and waiting for its first event.",
+    Condition.NEVER_DELIVERED: "the callback is active, and no delivery has finished yet.",
 }
 
 
