@@ -38,7 +38,7 @@ def place_order(session: Session, item: str) -> None:
     session.add(order)
     session.flush()  # This assigns order.id.
     payload = {"order_id": order.id, "item": item}
-    event = message(["demo-agent"], project="demo", type="order.placed", payload=payload)
+    event = message(["demo-agent"], type="order.placed", payload=payload)
     publish(session, producer_of(session, PRODUCER_ID), [event])
 
 

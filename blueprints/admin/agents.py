@@ -126,7 +126,7 @@ def build_state_endpoint(
         summary=summary,
         description=f"{description}\n\n"
         "The change takes effect within one second. You can safely retry this request.",
-        body_optional=True,
+        empty_body=True,
         examples={"basic": {}},
         response_examples={"updated": example},
     )

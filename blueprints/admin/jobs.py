@@ -164,7 +164,7 @@ def get_job(session: Session, call: ApiRequest, job_id: str) -> BulkJob:
     description="Stops a running job. Processed events are not rolled back, and the remaining "
     "events stay as they are. You need the scope that starts such a job. The request has no effect "
     "on a finished job.",
-    body_optional=True,
+    empty_body=True,
     examples={"basic": {}},
     response_examples={
         "cancelled": {**JOB_EXAMPLE, "state": "cancelled", "finished_at": schemas.LATER},

@@ -10,7 +10,13 @@ from sqlalchemy.orm import Session
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api_common import ApiRequest, Router, responses, schemas
 from blueprints.api_common.auth import any_of
-from blueprints.api_common.fields import AgentAddress, ListQuery, RequestModel, Slug
+from blueprints.api_common.fields import (
+    AgentAddress,
+    ListQuery,
+    OptionalProject,
+    RequestModel,
+    Slug,
+)
 from blueprints.api_common.idempotency import run_once
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
@@ -93,7 +99,7 @@ class SourceOptions(BaseModel):
 
 class _CreateFields(RequestModel):
     name: _Name
-    project: _Project
+    project: OptionalProject = None
     recipients: _Recipients
     scheme: _SchemeName = Field(description="How the provider signs. It cannot be changed later.")
     secret: _Secret

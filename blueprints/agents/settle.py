@@ -150,8 +150,8 @@ class Question(AddressedPublication):
     recipients: Annotated[list[fields.AgentAddress], Field(min_length=1, max_length=1)] = Field(
         description="The name or ID of one question inbox or agent."
     )
-    project: fields.Slug = Field(
-        default_factory=str, description="The project's slug. Defaults to the released event's."
+    project: fields.Slug | None = Field(
+        None, description="The project's slug. Defaults to the released event's."
     )
 
     def add_to(
@@ -172,7 +172,15 @@ class Question(AddressedPublication):
             raise ValidationFailed.at("/ask/causation_id", problem)
         trace = find_event_traceparent(call.http_request)
         with point_to_ask():
-            (ask,) = build_publications(self, app_state().settings, agent_ids, traceparent=trace)
+            (ask,) = build_publications(
+                self,
+                app_state().settings,
+                agent_ids,
+                resolve_project=lambda slug: (
+                    slug or ""
+                ),  # `ask_and_wait` knows the event's project.
+                traceparent=trace,
+            )
         return Release(release.event_id, release.claim_generation, run=release.run, ask=ask)
 
 

@@ -101,7 +101,6 @@ _LISTED_EXAMPLE = {
     "and the same ID for a public key that it has already registered.\n\n"
     "The access token must be at most 60 seconds old. This request does not need a signature. It "
     "does not accept an `Idempotency-Key`, because the response can contain a secret.",
-    body_optional=True,
     examples={"shared secret": {}, "public key": {"public_jwk": schemas.JWK}},
     response_examples={"shared secret": _GENERATED_EXAMPLE, "registered": _REGISTERED_EXAMPLE},
     status=201,

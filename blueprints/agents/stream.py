@@ -72,7 +72,7 @@ class StreamTicket(ResponseModel):
     "token expires or is revoked.\n\n"
     "A ticket works only once, so create a new one each time you reconnect. This endpoint does "
     "not accept an `Idempotency-Key`, because the response contains a secret.",
-    body_optional=True,
+    empty_body=True,
     examples={"basic": {}},
     response_examples={
         "basic": {

@@ -18,7 +18,7 @@ from blueprints.agents.memory import ENTRY_EXAMPLE, Value
 from blueprints.api_common import ApiRequest, ApiResponse, BodyLimit, Router, schemas
 from blueprints.api_common.auth import Access
 from blueprints.api_common.endpoint import run_as_caller
-from blueprints.api_common.fields import JSON_INT, MAX_INT64, RequestModel, Slug
+from blueprints.api_common.fields import JSON_INT, MAX_INT64, OptionalProject, RequestModel
 from blueprints.api_common.idempotency import run_once
 from blueprints.api_common.middleware import find_event_traceparent
 from blueprints.api_common.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
@@ -59,7 +59,7 @@ def _or_single(item: Any) -> BeforeValidator:
 class MemoryWrite(RequestModel):
     """A change that sets or deletes one memory key."""
 
-    project: Slug = Field(description="The project's slug.")
+    project: OptionalProject = None
     key: Annotated[str, Field(min_length=1, max_length=agent_memory.MAX_KEY_LENGTH)] = Field(
         description="The memory key."
     )
@@ -82,7 +82,7 @@ class MemoryWrite(RequestModel):
                 frozenset({self.if_version}) - {0}, None if self.if_version else False
             )
         return agent_memory.KeyWrite(
-            project=agent.require(ScopeAction.MEMORY, self.project),
+            project=agent.require(ScopeAction.MEMORY, agent.resolve_project(self.project)),
             key=self.key,
             change=agent_memory.Put(self.value.text)
             if self.value.value is not None
@@ -125,16 +125,21 @@ class TurnRequest(RequestModel):
         size += sum(len(m.recipients) * (1 + len(m.payload.siblings)) for m in self.publish or ())
         if size > MAX_ITEMS:
             raise ValidationFailed.at("", f"The turn has {size:,} items. Split it. {_SIZE_RULE}")
-        keys: set[tuple[str, str]] = set()
-        for index, write in enumerate(self.memory or ()):
-            agent_memory.check_key(write.key, f"/memory/{index}/key")
-            if (write.project, write.key) in keys:
-                raise ValidationFailed.at(
-                    f"/memory/{index}/key",
-                    "appears more than once in this turn. Write each key once.",
-                )
-            keys.add((write.project, write.key))
         return self
+
+
+def _check_memory_keys(agent: Principal, writes: Sequence[MemoryWrite]) -> None:
+    """Raise ValidationFailed if a key is invalid, or is written twice in one project."""
+    seen: set[tuple[str, str]] = set()
+    for index, write in enumerate(writes):
+        pointer = f"/memory/{index}/key"
+        agent_memory.check_key(write.key, pointer)
+        target = (agent.resolve_project(write.project), write.key)
+        if target in seen:
+            raise ValidationFailed.at(
+                pointer, "appears more than once in this turn. Write each key once."
+            )
+        seen.add(target)
 
 
 def _build_turn(
@@ -176,6 +181,7 @@ def _build_publications(
             producer_schemas.AddressedPublicationBatch.model_construct(events=messages),
             app_state().settings,
             agent_ids,
+            resolve_project=call.principal.resolve_project,
             traceparent=find_event_traceparent(call.http_request),
             types_checked=types_checked,
         )
@@ -215,14 +221,12 @@ class TurnResponse(ResponseModel):
 
 _ACK_EXAMPLE = {"event_id": schemas.EVENT_ID, "claim_generation": 1, "result": {"pull_request": 17}}
 _WRITE_EXAMPLE = {
-    "project": "main",
     "key": ENTRY_EXAMPLE["key"],
     "value": ENTRY_EXAMPLE["value"],
     "if_version": 16,
 }
 _FOLLOW_UP_EXAMPLE = {
     "recipients": [schemas.WORKER_ID],
-    "project": "main",
     "payload": {"type": "review.wanted", "pull_request": 17},
 }
 _WRITTEN_EXAMPLE = {name: value for name, value in ENTRY_EXAMPLE.items() if name != "value"}
@@ -272,11 +276,12 @@ _PUBLISHED_EXAMPLE = {
 def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse]:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""
     memory, publish = body.memory or [], body.publish or []
+    _check_memory_keys(call.principal, memory)
     require_scopes(
         call.principal,
         settles=bool(body.ack or body.release or body.reject),
-        memory=[write.project for write in memory],
-        publish=[message.project for message in publish],
+        memory=[call.principal.resolve_project(write.project) for write in memory],
+        publish=[call.principal.resolve_project(message.project) for message in publish],
     )
     if (memory or publish) and idempotency_key(call.http_request) is None:
         raise ValidationFailed.at(

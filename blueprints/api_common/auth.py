@@ -307,7 +307,9 @@ def check_unsigned(request: Request, principal: Principal) -> None:
     if principal.must_sign and not principal.signed and request.method not in SAFE_METHODS:
         raise errors.SignatureMissing(
             "This tenant requires signed write requests (RFC 9421). Create a key with "
-            f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request."
+            f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request. The "
+            "SDKs do this for you, and the agent's Connect tab in the console has a script for "
+            "curl. A tenant admin can also turn off 'Require signed write requests' in Settings."
         )
 
 

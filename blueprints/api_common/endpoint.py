@@ -100,8 +100,8 @@ class Endpoint:
     other_statuses: dict[int, tuple[str, ...]] = field(default_factory=dict)
     body_limit: BodyLimit = BodyLimit.SMALL
     examples: dict[str, Any] = field(default_factory=dict)
-    # Treat a missing body as {}. If the handler takes no `body`, only {} is accepted.
-    body_optional: bool = False
+    # The handler takes no `body`, and a body with any field is an error.
+    empty_body: bool = False
     # The errors to document, besides those of every endpoint, body and page token.
     problems: tuple[type[errors.RestanteError], ...] = ()
     # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
@@ -124,10 +124,15 @@ class Endpoint:
     handler: Handler = field(init=False)
     body: type[BaseModel] | None = field(init=False)
 
+    @property
+    def requires_body(self) -> bool:
+        """Whether an empty body, which means `{}`, is invalid."""
+        return self.body is not None and _parse_empty(self.body) is None
+
     def __call__(self, function: Function) -> Function:
         """Register the decorated function as the handler, under the blueprint's prefix and `rule`."""
         self.handler = Handler(function, self.status)
-        self.body = self.handler.body or (EmptyRequest if self.body_optional else None)
+        self.body = self.handler.body or (EmptyRequest if self.empty_body else None)
         view = auth.requires(self.access)(_build_view(self))
         setattr(view, _ENDPOINT_ATTRIBUTE, self)
         name = self.name or function.__name__
@@ -143,7 +148,7 @@ def find_endpoint(view: Callable[..., Any]) -> Endpoint | None:
 
 def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
     query = endpoint.handler.query
-    defaults = _parse_empty_query(query)
+    defaults = _parse_empty(query)
     can_wait = "wait_seconds" in (endpoint.body or query).model_fields
     run = _run_or_wait if can_wait else _run_confirmed
 
@@ -212,6 +217,8 @@ def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
         if not endpoint.signature_optional:
             auth.check_unsigned(call.http_request, call.principal)
         auth.resolve_own_agent(call.principal, call.path)
+        if "project" in call.path:
+            call.path["project"] = call.principal.resolve_project(call.path["project"])
         endpoint.access.authorize(call.principal, call.path)
     except errors.RestanteError as error:
         if auth.confirm_now(call.caller):
@@ -277,11 +284,8 @@ def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
         if not parsing.has_no_body(http_request):
             parsing.check_unused_body(http_request, endpoint.body_limit.size(app_state().settings))
         return
-    if endpoint.body_optional and parsing.has_no_body(http_request):
-        call.body = body()
-        return
     settings = app_state().settings
-    call.raw_body = parsing.read_bytes(http_request, endpoint.body_limit.size(settings))
+    call.raw_body = parsing.read_bytes(http_request, endpoint.body_limit.size(settings)) or b"{}"
     max_raw_bytes = None
     if endpoint.body_limit is BodyLimit.BATCH:
         max_raw_bytes = max(settings.payload_limit_bytes, MAX_VALUE_BYTES)
@@ -308,10 +312,10 @@ def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, i
     return run
 
 
-def _parse_empty_query(query: type[BaseModel]) -> BaseModel | None:
-    """Return the parsed form of an empty query string, or None if an empty one is invalid."""
+def _parse_empty(model: type[BaseModel]) -> BaseModel | None:
+    """Return the parsed form of an empty query string or body, or None if an empty one is invalid."""
     try:
-        return query()
+        return model()
     except (ValidationError, errors.ValidationFailed):
         return None
 

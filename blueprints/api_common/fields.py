@@ -260,3 +260,10 @@ class Backoff(RequestModel):
                 f"{self.base_seconds:.15g}. Raise max_seconds or lower base_seconds.",
             )
         return self
+
+
+OptionalProject = Annotated[
+    Slug | None,
+    Field(description="The project's slug. The default is the first project that you could use."),
+]
+"""A project in a request body. Pass it to `Principal.resolve_project`."""

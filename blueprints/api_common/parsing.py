@@ -74,6 +74,10 @@ _MESSAGE_BY_ERROR_TYPE = {
     "bool_parsing": "must be true or false",
     "string_unicode": "must be a valid Unicode string",
 }
+_MISSING_GENERATION = (
+    'is required. Send a JSON body such as {"claim_generation": 1}, with the value that the claim '
+    "returned for this event."
+)
 _UNKNOWN_PARAMETER = "is not a known query parameter. Check its spelling or remove it."
 
 _ETAG = r'(?:W/)?"[\x21\x23-\x7e]*"'
@@ -115,7 +119,7 @@ def has_no_body(request: Request) -> bool:
 
 
 def read_bytes(request: Request, limit: int) -> bytes:
-    """Check the media type and size of the body, and return it.
+    """Check the media type and size of the body, and return it. An empty body needs no media type.
 
     Args:
         request: The request to read.
@@ -124,17 +128,27 @@ def read_bytes(request: Request, limit: int) -> bytes:
     Raises:
         BodyTooLarge: The body exceeds `limit`.
         UnsupportedMediaType: The Content-Type or Content-Encoding is not accepted.
-        MalformedJson: The body is empty or incomplete.
+        MalformedJson: The body is incomplete.
     """
     environ = request.environ
     length = _check_content_length(environ, limit)
+    text: bytes | None = environ.get(CONTENT_KEY)
+    if text is None:
+        text = _read_or_reject(environ, length, limit)
+    if len(text) > limit:  # The signature check may have read it under a higher limit.
+        raise _too_large(limit)
+    if text:
+        _check_media_type(environ)
+    return text
+
+
+def _check_media_type(environ: dict[str, Any]) -> None:
     content_type = environ.get("CONTENT_TYPE", "")
-    is_json = (
-        not content_type
-        or content_type == "application/json"
-        or _JSON_CONTENT_TYPE.fullmatch(content_type)
-    )
-    if not is_json:
+    if not content_type:
+        raise UnsupportedMediaType(
+            "The request has no Content-Type header. Send Content-Type: application/json."
+        )
+    if content_type != "application/json" and not _JSON_CONTENT_TYPE.fullmatch(content_type):
         raise UnsupportedMediaType(
             f"The Content-Type {content_type[:80]!r} is not supported. Send the body as UTF-8 "
             "JSON, with Content-Type: application/json."
@@ -143,20 +157,6 @@ def read_bytes(request: Request, limit: int) -> bytes:
         raise UnsupportedMediaType(
             "Compressed request bodies are not supported. Send the body without a Content-Encoding."
         )
-    text: bytes | None = environ.get(CONTENT_KEY)
-    if text is None:
-        text = _read_or_reject(environ, length, limit)
-    if len(text) > limit:  # The signature check may have read it under a higher limit.
-        raise _too_large(limit)
-    if not text:
-        raise MalformedJson(
-            "The request body is empty. Send a JSON object, or {} if you have no fields to set."
-        )
-    if not content_type:
-        raise UnsupportedMediaType(
-            "The request has no Content-Type header. Send Content-Type: application/json."
-        )
-    return text
 
 
 def _check_content_length(environ: dict[str, Any], limit: int) -> int | None:
@@ -330,6 +330,8 @@ def _format_message(field_error: ErrorDetails, *, is_query: bool) -> str:
     """Word an error so that it reads as a sentence after the field's name."""
     if is_query and field_error["type"] == "extra_forbidden":
         return _UNKNOWN_PARAMETER
+    if field_error["type"] == "missing" and field_error["loc"] == ("claim_generation",):
+        return _MISSING_GENERATION
     if message := _MESSAGE_BY_ERROR_TYPE.get(field_error["type"]):
         return message
     if message := _MESSAGE_BY_PATTERN.get(field_error.get("ctx", {}).get("pattern", "")):

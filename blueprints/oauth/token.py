@@ -24,6 +24,7 @@ from flask import Response, request
 
 from blueprints.api_common.auth import public, requires
 from blueprints.oauth import clients, server
+from restante.accounts.clients import get_client
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants
 from restante.accounts.names import load_client_name
@@ -35,7 +36,7 @@ from restante.auth.oauth.refresh_tokens import LoginGrant, rotate_refresh_token
 from restante.models.accounts import PrincipalKind
 from restante.models.auth import Audience
 from restante.permissions import token_scopes
-from restante.permissions.scopes import Scope
+from restante.permissions.scopes import DEFAULT_PROJECT, Scope
 from restante_server.extensions import app_state
 
 _INVALID_GRANT_MESSAGE = (
@@ -155,6 +156,11 @@ class _ClientCredentialsGrant(
         requested = token_scopes.replace_granted(
             self.request.payload.scope, grants=grants, slugs=slugs
         )
+        if requested and DEFAULT_PROJECT in requested:
+            account = get_client(session, client.tenant_id, client.kind, client.public_id)
+            requested = token_scopes.replace_default_project(
+                requested, account.default_project, grants=grants
+            )
         if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
             # An agent's usual default, read and claim, would allow no A2A method.
             requested = token_scopes.list_publish_scopes(grants=grants, slugs=slugs)

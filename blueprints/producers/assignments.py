@@ -150,9 +150,7 @@ MAX_UNREAD_SECONDS = 14 * 86_400
 class CreateAssignmentRequest(fields.RequestModel):
     """The work to assign, and the rules for choosing an agent."""
 
-    project: fields.Slug = Field(
-        description="The project's slug. Candidates need the `claim` grant in the project."
-    )
+    project: fields.OptionalProject = None
     capability: Annotated[fields.PrintableText, Field(min_length=1, max_length=128)] | None = Field(
         default=None, description="A capability that the agent must have."
     )
@@ -225,7 +223,7 @@ class CancelAssignmentRequest(fields.RequestModel):
     "server tries the next candidate. If no candidate is left, the assignment becomes "
     "`unroutable`.",
     examples={
-        "capability": {"project": "main", "capability": "build", "payload": {"ref": "main"}},
+        "capability": {"capability": "build", "payload": {"ref": "main"}},
         "in order": {
             "project": "main",
             "candidates": [schemas.WORKER_ID, schemas.AGENT_ID],
@@ -249,11 +247,12 @@ def create_assignment(
     agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses or ())
     candidates = None if addresses is None else tuple(agent_ids[text] for text in addresses)
     work = assignments.AssignmentRequest(
+        project=call.principal.resolve_project(body.project),
         payload=body.payload.text,
         candidates=candidates,
         policy=RoutingPolicy(body.policy),
         report=frozenset(body.report or ()),
-        **body.model_dump(exclude={"payload", "candidates", "policy", "report"}),
+        **body.model_dump(exclude={"project", "payload", "candidates", "policy", "report"}),
     )
 
     def create() -> str:

@@ -102,7 +102,7 @@ class DefaultQuestionInbox(ResponseModel):
     summary="Get your default question inbox",
     description="Returns the inbox of the member who approved your login, and creates it on first "
     "use. A client that authenticates with a secret or a key has none.",
-    body_optional=True,
+    empty_body=True,
     examples={"basic": {}},
     problems=(LimitReached,),
     response_examples={
@@ -132,7 +132,7 @@ class PublishableProjectList(ResponseModel):
     ),
     summary="List the projects that you may publish in",
     description="The list follows the caller's grants, so the token does not need the `publish` "
-    "scope. If the list has one project, the SDKs use it for events that name no project.",
+    "scope. The SDKs use it to request a token for rooms and schedules in any of these projects.",
     response_examples={"one": {"projects": ["main"]}},
 )
 def list_projects_for_publishing(session: Session, call: ApiRequest) -> PublishableProjectList:

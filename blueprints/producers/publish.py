@@ -60,7 +60,6 @@ PUBLISH_DESCRIPTION = (
     "creating duplicates."
 )
 MESSAGE_EXAMPLE: dict[str, Any] = {
-    "project": "main",
     "payload": schemas.PAYLOAD,
     "ordering_key": "acme/site",
     "correlation_id": "release-2031-05",
@@ -150,11 +149,12 @@ def handle_publish(
     request = publish.PublishRequest(
         producer=call.principal,
         addresses=list_addresses(messages, path_agent_id),
-        slugs={message.project for message in messages},
+        slugs={call.principal.resolve_project(message.project) for message in messages},
         build=partial(
             build_publications,
             body,
             app_state().settings,
+            resolve_project=call.principal.resolve_project,
             path_agent_id=path_agent_id,
             traceparent=find_event_traceparent(call.http_request),
             types_checked=precheck_types(messages),

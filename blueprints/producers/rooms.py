@@ -43,7 +43,7 @@ READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)
 class CreateRoomRequest(fields.RequestModel):
     """A room to create. An agent that creates a room always becomes a member."""
 
-    project: fields.Slug = Field(description="The project's slug.")
+    project: fields.OptionalProject = None
     name: Annotated[fields.PrintableText, Field(min_length=1, max_length=190)] = Field(
         description="The room's name."
     )
@@ -113,7 +113,7 @@ ROOM_EXAMPLE: dict[str, Any] = {
     description="Creates a room. Its posts are delivered to the members' inboxes, in the same "
     "order for every member.",
     examples={
-        "basic": {"project": "main", "name": "release", "members": [schemas.WORKER_ID]},
+        "basic": {"name": "release", "members": [schemas.WORKER_ID]},
     },
     response_examples={"created": ROOM_EXAMPLE},
     status=201,
@@ -126,7 +126,8 @@ def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> 
     def create() -> str:
         agent_ids = resolve_addresses(session, call.principal.tenant_id, body.members)
         with report_addresses_as_given(agent_ids):
-            values = dict(body, members=list(agent_ids.values()))
+            project = call.principal.resolve_project(body.project)
+            values = dict(body, project=project, members=list(agent_ids.values()))
             return rooms.create_room(session, call.principal, **values).hex()
 
     room_id = bytes.fromhex(run_once(session, call, create))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Annotated, Any, Literal
 
 from orjson import Fragment
@@ -18,6 +18,7 @@ from blueprints.api_common.fields import ListQuery, PrintableText, RequestModel
 from blueprints.api_common.idempotency import run_once
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
+from restante.accounts.names import has_no_controls
 from restante.errors import (
     LimitReached,
     PayloadTooLarge,
@@ -36,7 +37,8 @@ from restante_server.extensions import app_state
 
 router = Router(coordination, tag="Schedules")
 
-
+MAX_NAME_LENGTH = 190
+_SCHEDULE_RULE = "/schedules/<key:schedule_id>"  # A name works too, and may contain slashes.
 READ_ACCESS = any_of(
     ScopeAction.PUBLISH, ScopeAction.READ, TenantScope.EVENTS_PUBLISH, TenantScope.EVENTS_READ
 )
@@ -69,12 +71,9 @@ class RecurringPublication(AddressedPublication):
     events: Annotated[Absent, _forbid("Create one schedule for each event of the batch.")] = None
 
 
-class CreateScheduleRequest(RequestModel):
-    """A schedule to create."""
+class PutScheduleRequest(RequestModel):
+    """The time and the event of a schedule."""
 
-    name: Annotated[PrintableText, Field(min_length=1, max_length=190)] = Field(
-        description="A name that none of your other schedules has."
-    )
     cron: str = Field(
         description="A cron expression with five fields: minute, hour, day of month, month and "
         "day of week.",
@@ -91,12 +90,22 @@ class CreateScheduleRequest(RequestModel):
     event: RecurringPublication = Field(description="The event to publish at every occurrence.")
 
 
+class CreateScheduleRequest(PutScheduleRequest):
+    """A schedule to create."""
+
+    name: Annotated[PrintableText, Field(min_length=1, max_length=MAX_NAME_LENGTH)] = Field(
+        description="A name that none of your other schedules has."
+    )
+
+
 class UpdateScheduleRequest(RequestModel):
     """A change to a schedule. Send at least one field. The others keep their values."""
 
     cron: str | None = Field(None, description="The new cron expression.")
     timezone: str | None = Field(None, description="The new IANA time zone.")
-    event: RecurringPublication | None = Field(None, description="Replaces the whole event.")
+    event: RecurringPublication | None = Field(
+        None, description="Replaces the whole event. Its default project is the schedule's."
+    )
     paused: bool | None = Field(None, description="True pauses the schedule, and false resumes it.")
 
 
@@ -163,7 +172,6 @@ NEXT_AT = "2031-05-05T07:00:00.000000Z"
 TIMING_EXAMPLE = {"name": "standup", "cron": "0 9 * * MON-FRI", "timezone": "Europe/Berlin"}
 EVENT_EXAMPLE: dict[str, Any] = {
     "recipients": [schemas.WORKER_ID],
-    "project": "main",
     "type": "standup.due",
     "payload": {"team": "platform"},
 }
@@ -181,7 +189,7 @@ SUMMARY_EXAMPLE: dict[str, Any] = {
     "created_by": schemas.AGENT_ID,
     "created_at": schemas.CREATED_AT,
 }
-SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
+SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": {**EVENT_EXAMPLE, "project": "main"}}
 
 
 @router.post(
@@ -230,7 +238,7 @@ def list_schedules(session: Session, call: ApiRequest, query: ListQuery) -> Sche
 
 
 @router.get(
-    "/schedules/<schedule_id>",
+    _SCHEDULE_RULE,
     access=READ_ACCESS,
     summary="Get a schedule",
     description="Returns a schedule that you created, with its event.",
@@ -238,12 +246,45 @@ def list_schedules(session: Session, call: ApiRequest, query: ListQuery) -> Sche
 )
 def get_schedule(session: Session, call: ApiRequest, schedule_id: str) -> ApiResponse[Schedule]:
     """Return one schedule."""
-    found = manage.get_schedule(session, call.principal, decode_id(Prefix.SCHEDULE, schedule_id))
+    raw_id = manage.find_schedule_id(session, call.principal, schedule_id)
+    found = manage.get_schedule(session, call.principal, raw_id)
     return ApiResponse(_serialize_schedule(session, found))
 
 
+@router.put(
+    _SCHEDULE_RULE,
+    access=PUBLISH_ACCESS,
+    summary="Create or replace a schedule by name",
+    description="Declares the schedule whose name is in the path, so a program can send this "
+    "request at each start. A paused schedule stays paused, and an unchanged schedule keeps its "
+    "next time.",
+    body_limit=BodyLimit.PAYLOAD,
+    examples={"weekdays": {"cron": TIMING_EXAMPLE["cron"], "event": EVENT_EXAMPLE}},
+    response_examples={"existing": SCHEDULE_EXAMPLE, "created": SCHEDULE_EXAMPLE},
+    other_statuses={201: ("The schedule is new.", "created")},
+    problems=(LimitReached, RecipientRefused, PayloadTooLarge),
+)
+def put_schedule(
+    session: Session, call: ApiRequest, schedule_id: str, body: PutScheduleRequest
+) -> ApiResponse[Schedule]:
+    """Create or replace the schedule with this name. An ID must belong to an existing schedule."""
+    name = schedule_id
+    if raw_id := decode_id(Prefix.SCHEDULE, schedule_id):
+        name = manage.get_schedule(session, call.principal, raw_id).name
+    elif len(name) > MAX_NAME_LENGTH or not has_no_controls(name):
+        raise ValidationFailed.at(
+            "name", f"must have at most {MAX_NAME_LENGTH} characters, and no control characters"
+        )
+    settings = body.model_dump(exclude={"event"})
+    with _build_event(session, call, body.event) as publication:
+        schedule, is_new = manage.declare_schedule(
+            session, call.principal, call.audit, publication, name=name, **settings
+        )
+    return ApiResponse(_serialize_schedule(session, schedule), 201 if is_new else 200)
+
+
 @router.patch(
-    "/schedules/<schedule_id>",
+    _SCHEDULE_RULE,
     access=PUBLISH_ACCESS,
     summary="Change, pause or resume a schedule",
     description="A paused schedule publishes nothing. Resuming clears `paused_reason` and "
@@ -258,16 +299,20 @@ def update_schedule(
     session: Session, call: ApiRequest, schedule_id: str, body: UpdateScheduleRequest
 ) -> ApiResponse[Schedule]:
     """Change, pause or resume a schedule."""
-    target = (session, call.principal, call.audit, decode_id(Prefix.SCHEDULE, schedule_id))
+    raw_id = manage.find_schedule_id(session, call.principal, schedule_id)
+    target = (session, call.principal, call.audit, raw_id)
     changes = {
         name: value
         for name, value in body.model_dump(exclude={"event", "paused"}, exclude_unset=True).items()
         # A null clears an optional field. For a required field, it counts as omitted.
         if value is not None or name not in ("cron", "timezone")
     }
-    if changes or body.event:
-        with _build_event(session, call, body.event) if body.event else nullcontext() as event:
+    if body.event:
+        project = manage.get_schedule(session, call.principal, raw_id).project.slug
+        with _build_event(session, call, body.event, default_project=project) as event:
             changed = manage.update_schedule(*target, publication=event, **changes)
+    elif changes:
+        changed = manage.update_schedule(*target, **changes)
     elif body.paused is None:
         *others, last = UpdateScheduleRequest.model_fields
         raise ValidationFailed.at("", f"must have {', '.join(others)} or {last}")
@@ -277,7 +322,7 @@ def update_schedule(
 
 
 @router.delete(
-    "/schedules/<schedule_id>",
+    _SCHEDULE_RULE,
     access=READ_ACCESS,
     summary="Delete a schedule",
     description="Deletes a schedule that you created. Its events stay in their inboxes. Your "
@@ -286,14 +331,18 @@ def update_schedule(
 )
 def delete_schedule(session: Session, call: ApiRequest, schedule_id: str) -> DeletedSchedule:
     """Delete a schedule."""
-    raw_id = decode_id(Prefix.SCHEDULE, schedule_id)
+    raw_id = manage.find_schedule_id(session, call.principal, schedule_id)
     deleted = manage.delete_schedule(session, call.principal, call.audit, raw_id)
     return DeletedSchedule.of(deleted, deleted=True)
 
 
 @contextmanager
 def _build_event(
-    session: Session, call: ApiRequest, event: RecurringPublication
+    session: Session,
+    call: ApiRequest,
+    event: RecurringPublication,
+    *,
+    default_project: str | None = None,
 ) -> Iterator[Publication]:
     """Yield the publication, and make the errors of the publish checks point below `/event`."""
 
@@ -304,7 +353,14 @@ def _build_event(
     agent_ids = resolve_addresses(session, call.principal.tenant_id, list_addresses([event], None))
     try:
         with report_addresses_as_given(agent_ids):
-            yield build_publications(event, app_state().settings, agent_ids)[0]
+            yield build_publications(
+                event,
+                app_state().settings,
+                agent_ids,
+                resolve_project=lambda slug: call.principal.resolve_project(
+                    slug or default_project
+                ),
+            )[0]
     except (ValidationFailed, PayloadTooLarge) as error:
         for item in error.members.get("errors", [error.members]):
             if "pointer" in item:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import accumulate, chain
 from typing import Annotated, Any, Literal, TypeVar
@@ -91,9 +91,7 @@ def _check_size(
 class AgentPublication(fields.RequestModel):
     """An event to publish, without its recipients."""
 
-    project: fields.Slug = Field(
-        description="The project's slug. Every recipient needs a grant in the project."
-    )
+    project: fields.OptionalProject = None
     type: Annotated[fields.PrintableText, Field(min_length=1, max_length=128)] | None = Field(
         default=None,
         description="The event type, such as `build.finished`. Required unless the payload has a "
@@ -293,15 +291,16 @@ def build_publications(
     settings: Settings,
     agent_ids: Mapping[str, bytes],
     *,
+    resolve_project: Callable[[str | None], str],
     path_agent_id: str | None = None,
     traceparent: str | None = None,
     types_checked: bool = False,
 ) -> list[Publication]:
     """Convert a request body to the engine's publications.
 
-    `agent_ids` resolves everything that `list_addresses` returns. `path_agent_id` is the recipient,
-    if the path names one. `types_checked` is the result of `precheck_types`. Raises PayloadTooLarge
-    and ValidationFailed.
+    `agent_ids` resolves everything that `list_addresses` returns. `resolve_project` gives the slug
+    for a message's optional project. `path_agent_id` is the recipient, if the path names one.
+    `types_checked` is the result of `precheck_types`. Raises PayloadTooLarge and ValidationFailed.
     """
     is_batch = not isinstance(body, AgentPublication)
     messages = list_messages(body)
@@ -322,7 +321,10 @@ def build_publications(
                 f"/events/{start}/recipients" if is_batch else "/recipients",
                 "The list contains the same agent twice. List each recipient once.",
             )
-        publication = _build_publication(message, recipients, agent_ids, traceparent=traceparent)
+        project = resolve_project(message.project)
+        publication = _build_publication(
+            message, recipients, agent_ids, project=project, traceparent=traceparent
+        )
         publication.payload_types_checked = types_checked
         if message.type is not None and message.idempotency_key is None:
             publication.extra_payloads = tuple([raw.text for raw in group[1:]])
@@ -363,13 +365,14 @@ def _build_publication(
     recipients: tuple[bytes, ...],
     agent_ids: Mapping[str, bytes],
     *,
+    project: str,
     traceparent: str | None,
 ) -> Publication:
     corrects = None if message.corrects is None else decode_id(Prefix.EVENT, message.corrects)
     backoff = message.backoff
     return Publication(
         recipients=recipients,
-        project=message.project,
+        project=project,
         type=message.type or "",
         payload=message.payload.text,
         title=message.title,

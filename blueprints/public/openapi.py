@@ -491,7 +491,7 @@ def _build_operation(
 
     if endpoint.body is not None:
         content = {"application/json": describe(endpoint.body, endpoint.examples)}
-        operation["requestBody"] = {"required": not endpoint.body_optional, "content": content}
+        operation["requestBody"] = {"required": endpoint.requires_body, "content": content}
     model = endpoint.handler.response
     operation["responses"] = build_responses(endpoint, describe(model, endpoint.response_examples))
     return operation
@@ -507,11 +507,11 @@ _PATH_PARAMETERS = {
     "agent_id": ("The agent's ID, or `me` for the calling agent.", AGENT_ID),
     "key_id": ("The signing key's ID.", KEY_ID),
     "event_id": ("The event's ID.", EVENT_ID),
-    "project": ("The project's slug.", "main"),
+    "project": ("The project's slug, or `~` for your default project.", "main"),
     "key": ("The memory key, percent-encoded. Slashes do not need encoding.", "repositories/acme"),
     "slug": ("The project's slug.", "main"),
     "credential_id": ("The credential's ID.", KEY_ID),
-    "schedule_id": ("The schedule's ID.", "sch_0198c5a1f3f27b14a8c35d7e9f02b468"),
+    "schedule_id": ("The schedule's name or ID.", "sch_0198c5a1f3f27b14a8c35d7e9f02b468"),
     "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
     "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
     "callback_id": ("The callback's ID.", CALLBACK_ID),

@@ -90,7 +90,6 @@ def place_order(
     session.add_all(new_lines)
     event = message(
         [mailer],
-        project="shop",
         type="order_received",
         correlation_id=f"order-{number}",
         idempotency_key=f"order-{number}-ack",
@@ -112,7 +111,6 @@ def change_address(
     """Tell the warehouse where to send an order. `request` is the caller's idempotency key."""
     event = message(
         [warehouse],
-        project="shop",
         type="address_changed",
         ordering_key=f"order-{number}",  # Only an event with an ordering key has a fence.
         idempotency_key=request,

@@ -43,9 +43,10 @@ class Channel:
         return [project.id for project in self.projects]
 
     def choose_project(self, slug: str | None) -> CachedProject:
-        """Return the named project, or else the first one. Raises InsufficientScope."""
+        """Return the named project, the caller's default, or else the first. Raises InsufficientScope."""
         if slug is None:
-            return self.projects[0]
+            default = self.caller.default_project
+            return next((p for p in self.projects if p.slug == default), self.projects[0])
         project = self.caller.require(ScopeAction.PUBLISH, slug)
         if project not in self.projects:
             raise NoSingleScope(

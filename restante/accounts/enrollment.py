@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts import caps
 from restante.accounts.credentials import add_credential
+from restante.accounts.default_project import find_default_project
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name, find_client_id
 from restante.audit.chain import record
@@ -173,6 +174,7 @@ def enroll_client(
     cap.reserve(session, tenant_id, Client.__table__, Client.kind == kind.value, is_live)
     principal_id = new_id()
     identity = {"principal_id": principal_id, "tenant_id": tenant_id, "kind": kind, "name": name}
+    columns["default_project"] = find_default_project(session, tenant_id, grants)
     session.add(Client(**identity, **columns, created_at=database_now(session)))
     with retry_on_duplicate():
         session.flush()

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import NAME_INDEX_HINT, get_client, lock_live_client
+from restante.accounts.default_project import find_default_project
 from restante.accounts.projects import load_projects
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action
@@ -103,16 +104,15 @@ def load_login_scopes(
     return resolve_login_scopes(approved, grants=grants, slugs=load_projects(session, tenant_id))
 
 
-def list_granted_projects(
-    session: Session, tenant_id: bytes, agent_id: bytes, action: ScopeAction
-) -> list[str]:
-    """Return the sorted slugs of the projects in which an agent's grants allow an action."""
-    grants = get_grants(session, agent_id)
-    return [
+def list_granted_projects(session: Session, agent: Client, action: ScopeAction) -> list[str]:
+    """Return the slugs of the projects in which an agent's grants allow an action, default first."""
+    grants = get_grants(session, agent.id)
+    slugs = [
         slug
-        for slug in sorted(load_projects(session, tenant_id))
+        for slug in load_projects(session, agent.tenant_id)
         if any(covers(grant, ProjectScope(slug, action)) for grant in grants)
     ]
+    return sorted(slugs, key=lambda slug: (slug != agent.default_project, slug))
 
 
 def list_publishable_projects(session: Session, client: Principal) -> list[str]:
@@ -167,6 +167,9 @@ def replace_grants(
         own = delete(GrantedScope).where(GrantedScope.principal_id == agent.id)
         session.execute(own.where(GrantedScope.scope.in_([str(scope) for scope in withdrawn])))
     add_grants(session, agent.id, given)
+    if agent.default_project is None:
+        agent.default_project = find_default_project(session, admin.tenant_id, wanted)
+        session.flush()
     reasons = [
         *_format_audit_reasons("removed: ", withdrawn),
         *_format_audit_reasons("added: ", given),

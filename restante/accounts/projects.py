@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts import caps
 from restante.accounts.admin import AdminCaller
+from restante.accounts.default_project import assign_first_project
 from restante.accounts.names import check_slug
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
@@ -50,7 +51,8 @@ def create_project(
     """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
     check_slug(slug)
     caps.lock_tenant_row(session, tenant_id)
-    if slug in load_projects(session, tenant_id):
+    existing = load_projects(session, tenant_id)
+    if slug in existing:
         raise ValidationFailed.at(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
@@ -66,6 +68,8 @@ def create_project(
     session.add(project)
     with retry_on_duplicate():
         session.flush()
+    if not existing:
+        assign_first_project(session, project)
     mark_projects_changed(session, tenant_id)
     record(session, tenant_id, audit, Action.PROJECT_CREATE, project.public_id, reason=slug)
     return project

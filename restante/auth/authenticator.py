@@ -305,6 +305,7 @@ class Authenticator:
             name=account.name,
             scopes=frozenset(expand_grants(lookup.list_granted_scopes(state), projects)),
             projects=projects,
+            default_project=account.default_project,
             must_sign=bool(account.require_signatures)
             and claims.kind is PrincipalKind.AGENT
             and not is_browser_login,

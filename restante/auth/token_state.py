@@ -51,6 +51,7 @@ class Account(NamedTuple):
     tenant_id: bytes
     kind: str
     status: str
+    default_project: str | None
     answered_by_people: bool
     unrevoked: bool
     credential_kind: str
@@ -225,6 +226,7 @@ _ACCOUNTS: AnySelect = (
         Client.tenant_id,
         as_stored(Client.kind),
         as_stored(Client.status),
+        Client.default_project,
         Client.answered_by_people,
         Credential.revoked_at.is_(None).label("unrevoked"),
         Credential.kind.label("credential_kind"),

@@ -146,6 +146,7 @@ def load_active_agents(session: Session, agent_ids: Collection[bytes]) -> dict[b
             row.name,
             frozenset(expand_grants(grants[row.principal_id], projects[row.tenant_id])),
             projects[row.tenant_id],
+            row.default_project,
             answered_by_people=bool(row.answered_by_people),
         )
         for row in rows
@@ -298,5 +299,9 @@ _GRANTS = select(GrantedScope.principal_id, GrantedScope.scope).where(
     GrantedScope.principal_id.in_(_IDS)
 )
 _ACTIVE_AGENTS = select(
-    Client.principal_id, Client.tenant_id, Client.name, Client.answered_by_people
+    Client.principal_id,
+    Client.tenant_id,
+    Client.name,
+    Client.default_project,
+    Client.answered_by_people,
 ).where(Client.principal_id.in_(_IDS), Client.status == "active")

@@ -115,7 +115,7 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
         )
     ).first()
     if row is None or row.value is None:
-        raise errors.NotFound(_KEY_NOT_FOUND)
+        raise errors.NotFound(_KEY_NOT_FOUND, project=slug)
     return StoredEntry(slug, key, row.value, row.revision, row.updated_at)
 
 

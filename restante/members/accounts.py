@@ -18,6 +18,7 @@ from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.approved_logins import cancel_unused_approvals
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import new_id
+from restante.members.approvals import update_approvals_inbox
 from restante.models.members import (
     Member,
     MemberChannel,
@@ -68,6 +69,8 @@ def create_member(
     with retry_on_duplicate():
         session.flush()
     invited = get_member(session, member_id)
+    if role is Role.TENANT_ADMIN:
+        update_approvals_inbox(session, invited)
     reason = f"{email}, {role}"
     record(session, tenant_id, audit, Action.MEMBER_INVITE, invited.public_id, reason=reason)
     return invited
@@ -183,6 +186,7 @@ def change_role(
     reason = f"role changed from {account.role} to {role}"
     account.role = role
     session.flush()
+    update_approvals_inbox(session, account)
     delete_sessions(session, account)
     if not roles.role_allows(role, roles.Permission.DEVICES_APPROVE):
         cancel_unused_approvals(session, account.id)

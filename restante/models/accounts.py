@@ -206,6 +206,8 @@ class Client(Resource):
         enum_text(ClientStatus, 8), default=ClientStatus.ACTIVE, server_default="active"
     )
     created_at: Mapped[datetime]
+    default_project: Mapped[str | None] = mapped_column(ascii_text(64))
+    """The slug for requests that name no project (see accounts/default_project.py)."""
     capabilities: Mapped[tuple[str, ...]] = mapped_column(
         json_list(if_null=()), nullable=True, default=()
     )
@@ -222,6 +224,8 @@ class Client(Resource):
     claim_hour_ends_at: Mapped[datetime | None]
     answered_by_people: Mapped[bool] = mapped_column(default=False, server_default="0")
     """Whether the agent has rows in restante_answerer. Every API request reads this column."""
+    answered_by_admins: Mapped[bool] = mapped_column(default=False, server_default="0")
+    """Whether members join and leave those rows with the admin role (see members/approvals.py)."""
 
     tenant: Mapped[Tenant] = relationship(lazy="raise", viewonly=True)
     presence: Mapped[Presence | None] = relationship(

@@ -5,10 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from restante.errors import InsufficientScope, RestanteError
+from restante.errors import InsufficientScope, RestanteError, ValidationFailed
 from restante.ids import encode_id
 from restante.models.accounts import DEFAULT_MAX_HOPS, AgentProtocol, PrincipalKind
-from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
+from restante.permissions.scopes import (
+    DEFAULT_PROJECT,
+    ProjectScope,
+    Scope,
+    ScopeAction,
+    TenantScope,
+)
 
 _TENANT_WIDE_SCOPES = {
     ScopeAction.PUBLISH: TenantScope.EVENTS_PUBLISH,
@@ -93,6 +99,8 @@ class Principal:
     name: str
     scopes: frozenset[Scope]
     projects: Mapping[str, CachedProject] = field(repr=False)
+    # The slug for requests that name no project. It grants no access.
+    default_project: str | None = None
     # Whether the tenant requires agents to sign requests that change data.
     must_sign: bool = False
     # Whether the current request has a valid signature.
@@ -118,6 +126,22 @@ class Principal:
     def has(self, scope: TenantScope) -> bool:
         """Return whether the principal has a tenant scope."""
         return scope in self.scopes
+
+    def resolve_project(self, slug: str | None) -> str:
+        """Return the slug that a request names, or else the default. This checks no scope.
+
+        Raises:
+            ValidationFailed: The request names no project, and the principal has no default.
+        """
+        if slug and slug != DEFAULT_PROJECT:
+            return slug
+        if self.default_project is None:
+            raise ValidationFailed.at(
+                "/project",
+                "is required, because this client has no default project yet. If the tenant has "
+                "no project, create one with `restante project create`.",
+            )
+        return self.default_project
 
     def allowed_projects(self, action: ScopeAction) -> tuple[CachedProject, ...]:
         """Return the projects in which the principal may perform `action`, sorted by slug."""
@@ -158,6 +182,7 @@ class Principal:
         if self._is_reserved_for_people(action):
             return AnsweredByPeople()
         slugs = sorted({s.project for s in self.scopes if isinstance(s, ProjectScope)})
+        slugs.sort(key=lambda slug: slug != self.default_project)
         scopes = [str(ProjectScope(slug, action)) for slug in slugs[:_MAX_SUGGESTED_SCOPES]]
         if tenant_scope is not None and self.kind is PrincipalKind.SERVICE:
             scopes.append(tenant_scope.value)

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 SLUG = re.compile(r"[A-Za-z0-9_-]{1,64}")
+DEFAULT_PROJECT = "~"
+"""Stands for the caller's default project where a slug cannot be left out: in a path or a scope."""
 
 
 class ScopeAction(StrEnum):
@@ -19,6 +21,15 @@ class ScopeAction(StrEnum):
     MEMORY = "memory"
     CALLBACK = "callback"
     PEER_MEMORY = "peer_memory"
+
+
+DEFAULT_AGENT_ACTIONS = (
+    ScopeAction.READ,
+    ScopeAction.CLAIM,
+    ScopeAction.PUBLISH,
+    ScopeAction.MEMORY,
+)
+"""What the console, the command line and the demo grant to a new agent by default."""
 
 
 class TenantScope(StrEnum):

@@ -8,6 +8,7 @@ from restante.errors import RestanteError
 from restante.models.accounts import PrincipalKind
 from restante.models.auth import GRANTED
 from restante.permissions.scopes import (
+    DEFAULT_PROJECT,
     ProjectScope,
     Scope,
     ScopeAction,
@@ -73,6 +74,31 @@ def replace_granted(
             "This client has no grants in the requested projects. Check their spelling, or ask an "
             "administrator to grant scopes."
         )
+    return " ".join(names)
+
+
+def replace_default_project(requested: str, slug: str | None, *, grants: Collection[Scope]) -> str:
+    """Replace `~` in each `agent:~:ACTION` of a `scope` parameter with the client's default project.
+
+    Raises:
+        InvalidScope: The client has no default project, or lacks such a scope in it.
+    """
+    if slug is None:
+        raise InvalidScope(
+            "This client has no scope in any project. Ask an administrator to grant scopes with "
+            "`restante agent grant`, or under Scopes in the console."
+        )
+    names = []
+    for name in split_scopes(requested):
+        resolved = name.replace(f":{DEFAULT_PROJECT}:", f":{slug}:")
+        scope = parse_scope(resolved) if resolved != name else None
+        if scope is not None and not any(covers(grant, scope) for grant in grants):
+            raise InvalidScope(
+                f"The scope {scope} of the default project is not granted to this client. Ask an "
+                f"administrator to run `restante agent grant AGENT {scope}`, or name another "
+                "project."
+            )
+        names.append(resolved)
     return " ".join(names)
 
 

@@ -9,18 +9,19 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.accounts.agents import add_agent
+from restante.accounts.agents import add_agent, create_agent, set_answered_by_people
 from restante.accounts.caps import lock_tenant_row
-from restante.accounts.clients import find_client
+from restante.accounts.clients import find_client, get_client
 from restante.accounts.grants import get_grants, replace_grants
 from restante.accounts.projects import load_projects
 from restante.audit.entries import AuditContext
 from restante.errors import ValidationFailed
 from restante.members.accounts import get_member
+from restante.members.approvals import APPROVALS, update_approvals_inbox
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import Login
-from restante.models.members import Member
-from restante.permissions.principal import Principal
+from restante.models.members import Member, Role
+from restante.permissions.principal import CLIENT_KINDS, Principal
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction
 from restante.questions.answerers import check_emails, is_answerer, set_answerers
@@ -62,6 +63,30 @@ def create_question_inbox(
         session, admin, name=name, description=description, grants=grants, with_secret=False
     )
     return set_answerers(session, admin, agent.public_id, emails)
+
+
+def create_approvals_inbox(session: Session, tenant_id: bytes, audit: AuditContext) -> None:
+    """Create the inbox that the tenant's current and future admins answer, in all projects.
+
+    This checks no permission, and does nothing if the name is taken.
+    """
+    if any(find_client(session, tenant_id, kind, APPROVALS) for kind in CLIENT_KINDS):
+        return
+    created = create_agent(
+        session,
+        tenant_id,
+        name=APPROVALS,
+        description="Questions for the tenant's admins.",
+        grants=["agent:*:claim"],
+        with_secret=False,
+        audit=audit,
+    )
+    inbox = get_client(session, tenant_id, PrincipalKind.AGENT, created.public_id)
+    inbox.answered_by_admins = True
+    set_answered_by_people(session, inbox, answered=True)
+    admins = select(Member).filter_by(tenant_id=tenant_id, role=Role.TENANT_ADMIN)
+    for member in session.scalars(admins).all():
+        update_approvals_inbox(session, member)
 
 
 def prepare_default_inbox(

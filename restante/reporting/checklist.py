@@ -58,7 +58,8 @@ def load_checklist(session: Session, admin: AdminCaller) -> Checklist | None:
     states = session.scalars(events).all()
     if State.COMPLETED in states or len(states) < sum(received.values()):
         return None
-    agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS).items
+    page = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS)
+    agents = [agent for agent in page.items if not agent.answered_by_people]
     return Checklist(
         has_project=bool(load_projects(session, tenant_id)),
         agent=max(

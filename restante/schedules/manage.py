@@ -10,6 +10,7 @@ publish in the project. All other callers get NotFound.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -47,8 +48,8 @@ from restante.storage.transaction import retry_on_duplicate
 Caller = Principal | AdminCaller
 
 _NOT_VISIBLE = (
-    "You have no schedule with this ID. Only its creator can see a schedule, with a token for the "
-    "schedule's project. The console lists all of a tenant's schedules."
+    "You have no schedule with this name or ID. Only its creator can see a schedule, with a token "
+    "for the schedule's project. The console lists all of a tenant's schedules."
 )
 
 
@@ -77,14 +78,11 @@ def create_schedule(
     batch = prepare_batch(session, creator, [publication])
     now = batch.now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
-    namesake = select(Schedule.schedule_id).where(
-        Schedule.created_by == creator.public_id, Schedule.name == name
-    )
-    if existing := session.scalar(namesake):
+    if existing := _find_id_by_name(session, creator, name):
         public_id = encode_id(Prefix.SCHEDULE, existing)
         raise ScheduleExists(
-            f"You already have a schedule named {name!r}. To change it, run `restante-agent "
-            f"schedule update` or send PATCH /api/v1/schedules/{public_id}.",
+            f"You already have a schedule named {name!r}. To change it, call schedules.put, run "
+            f"`restante-agent schedule update` or send PATCH /api/v1/schedules/{public_id}.",
             schedule_id=public_id,
         )
     caps.SCHEDULES.reserve(session, creator.tenant_id, Schedule.__table__)
@@ -108,6 +106,50 @@ def create_schedule(
         session.flush()
     _record(session, audit, Action.SCHEDULE_CREATE, schedule, _describe_time(schedule))
     return schedule
+
+
+def declare_schedule(
+    session: Session,
+    creator: Principal,
+    audit: AuditContext,
+    publication: Publication,
+    *,
+    name: str,
+    cron: str,
+    timezone: str,
+    coalesce: bool,
+) -> tuple[Schedule, bool]:
+    """Create the creator's schedule with this name, or update it. Also return whether it is new.
+
+    An unchanged declaration writes nothing. The errors are those of `create_schedule`, except for
+    ScheduleExists.
+    """
+    settings: dict[str, Any] = {"cron": cron, "timezone": timezone, "coalesces": coalesce}
+    with suppress(ScheduleExists):
+        created = create_schedule(session, creator, audit, publication, name=name, **settings)
+        return get_schedule(session, creator, created.id), True
+    schedule = lock_schedule(session, creator, _find_id_by_name(session, creator, name))
+    recurrence, _ = parse_recurrence(cron, timezone, database_now(session))
+    is_unchanged = (
+        (schedule.cron, schedule.timezone) == (recurrence.cron, recurrence.timezone)
+        and schedule.coalesce == coalesce
+        and load_publication(session, schedule) == publication
+    )
+    if not is_unchanged:
+        schedule = update_schedule(
+            session, creator, audit, schedule.id, publication=publication, **settings
+        )
+    return schedule, False
+
+
+def find_schedule_id(session: Session, creator: Principal, reference: str) -> bytes | None:
+    """Return the id for a public id or for the name of one of the creator's schedules, or None."""
+    return decode_id(Prefix.SCHEDULE, reference) or _find_id_by_name(session, creator, reference)
+
+
+def _find_id_by_name(session: Session, creator: Principal, name: str) -> bytes | None:
+    query = select(Schedule.schedule_id).filter_by(created_by=creator.public_id, name=name)
+    return session.scalar(query)
 
 
 def load_creator(session: Session, public_id: str) -> Principal:

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session, joinedload, selectinload, with_expression
 from restante import errors
 from restante.accounts import caps
 from restante.accounts.admin import AdminCaller
+from restante.accounts.default_project import find_first_project
 from restante.accounts.names import check_name
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
@@ -57,14 +58,15 @@ def create_source(
     secrets: source_secrets.SourceSecrets,
     *,
     name: str,
-    project: str,
     recipients: Sequence[str],
     scheme: Scheme,
     secret: str | None,
+    project: str | None = None,
     **settings: Any,
 ) -> Source:
     """Create a source. `recipients` are agent names or public ids.
 
+    The default `project` is the tenant's first.
     `secret` can be None, because some providers issue it only after they have been given the URL.
     `settings` are any of `_OPTIONAL_SETTINGS`, and `newest_only` (see `_expand_newest_only`).
 
@@ -76,6 +78,10 @@ def create_source(
     _require_write_and_publish(admin)
     if secret is not None:
         source_secrets.check_secret(scheme, secret)
+    if project is None:
+        project = find_first_project(session, admin.tenant_id)
+    if project is None:
+        raise errors.ValidationFailed.at("/project", "is required. Create a project first")
     source_id, now = new_id(), database_now(session)
     settings |= {"name": name, "project": project, "recipients": recipients}
     _expand_newest_only(scheme, settings, ())

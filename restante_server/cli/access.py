@@ -215,7 +215,8 @@ def _rotate_secret(tenant: str, kind: PrincipalKind, reference: str, *, keep_old
         else f"Old secrets revoked, with their access tokens: {len(revoked)}."
     )
     data = {f"{kind}_id": client.public_id, **fields, "credential_id": created.public_id}
-    print_result({**data, "revoked": revoked}, f"{format_credentials(fields)}\n{outcome}")
+    credentials = format_credentials(client.public_id, fields["client_secret"])
+    print_result({**data, "revoked": revoked}, credentials, f"# {outcome}")
 
 
 def _run_on_client(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.agents import create_agent
 from restante.accounts.clients import find_client, list_clients
+from restante.accounts.default_project import find_first_project
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import get_grants
 from restante.accounts.names import check_name, resolve_agent_id
@@ -28,16 +29,19 @@ from restante.ids import Prefix, encode_id
 from restante.members.manage import list_members, list_platform_admins
 from restante.models.accounts import Client, ClientStatus, OnQuarantine, PrincipalKind, Project
 from restante.models.members import Member
-from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.permissions.scopes import DEFAULT_AGENT_ACTIONS, ScopeAction, TenantScope
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
 from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, get_or_create, print_creation
 from restante_server.cli.output import (
+    build_client_variables,
     format_cell,
+    format_exports,
     print_notice,
     print_page,
     print_result,
     serialize_fields,
+    wants_json,
 )
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import command_audit_context, run, run_as_admin, select_tenant
@@ -62,12 +66,13 @@ status_option = click.option(
 GRANT_HELP = (
     "A scope that the agent may request, as agent:PROJECT:ACTION. Use * for all projects. The "
     f"actions are {', '.join(ScopeAction)}. Repeat the option for more scopes. You can change the "
-    "scopes later with `restante agent grant` and `restante agent revoke`."
+    "scopes later with `restante agent grant` and `restante agent revoke`. Default: "
+    f"{', '.join(DEFAULT_AGENT_ACTIONS)} in the tenant's first project."
 )
 SCOPE_HELP = (
     "A scope that the service may request. Use agent:PROJECT:publish to publish in one project, or "
     f"any of {', '.join(TenantScope)}. Repeat the option for more scopes. You cannot change the "
-    "scopes later."
+    "scopes later. Default: publish in the tenant's first project."
 )
 
 
@@ -175,6 +180,7 @@ def show_agent(tenant: str, agent: str) -> None:
         return {
             **_serialize_agent(found),
             "grants": sorted(map(str, get_grants(session, found.id))),
+            "default_project": found.default_project,
             "answered_by": list_answerers(session, found),
             **serialize_fields(found, *_UNSET_LIMITS),
         }
@@ -359,10 +365,11 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
 @base.command(
     "create",
     examples=[
+        "restante agent create --name packer > packer.env",
         (
             "restante agent create --tenant acme --name packer\n"
             "--grant agent:shop:read --grant agent:shop:claim"
-        )
+        ),
     ],
 )
 @base.tenant_option
@@ -385,22 +392,27 @@ def project_create(tenant: str, slug: str, *, if_missing: bool) -> None:
 )
 @click.option("--a2a", is_flag=True, help=A2A_HELP)
 @base.if_missing_option
-def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) -> None:
+def agent_create(
+    tenant: str, name: str, *, grants: Sequence[str], if_missing: bool, **options: Any
+) -> None:
     """Create an agent and print its credentials.
 
-    The client secret is shown only once.
+    The output has the environment variables that the SDKs read. The secret is shown only once.
     """
+    scopes = grants or _list_default_scopes(tenant, DEFAULT_AGENT_ACTIONS)
 
     def create(session: Session) -> EnrolledClient:
         tenant_id = get_tenant(session, tenant).id
-        return create_agent(session, tenant_id, name=name, audit=command_audit_context(), **options)
+        return create_agent(
+            session, tenant_id, name=name, grants=scopes, audit=command_audit_context(), **options
+        )
 
     found, is_new = get_or_create(
         _build_finder(tenant, PrincipalKind.AGENT, name), create, if_missing=if_missing
     )
     a2a = found.a2a if isinstance(found, Client) else options["a2a"]
-    _print_client(found, **(build_a2a_urls(found.public_id) if a2a else {}))
-    if is_new and not options["grants"]:
+    _print_client(found, name, scopes, **(build_a2a_urls(found.public_id) if a2a else {}))
+    if is_new and not scopes:
         print_notice(
             "Warning: the agent has no scopes, so it cannot read or publish events. Grant scopes "
             "with `restante agent grant`."
@@ -409,19 +421,28 @@ def agent_create(tenant: str, name: str, *, if_missing: bool, **options: Any) ->
 
 @base.command(
     "create",
-    examples=["restante service create --tenant acme --name checkout\n--scope agent:shop:publish"],
+    examples=[
+        "restante service create --name checkout > checkout.env",
+        "restante service create --tenant acme --name checkout\n--scope agent:shop:publish",
+    ],
 )
 @base.tenant_option
 @click.option(
     "--name", required=True, metavar="NAME", help="The service's name, unique in the tenant."
 )
-@click.option("--scope", "scopes", multiple=True, required=True, metavar="SCOPE", help=SCOPE_HELP)
+@click.option("--scope", "scopes", multiple=True, metavar="SCOPE", help=SCOPE_HELP)
 @base.if_missing_option
-def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missing: bool) -> None:
+def service_create(tenant: str, name: str, *, scopes: Sequence[str], if_missing: bool) -> None:
     """Create a service and print its credentials.
 
-    The client secret is shown only once.
+    The output has the environment variables that the SDKs and the outbox relay read. The secret is
+    shown only once.
     """
+    scopes = scopes or _list_default_scopes(tenant, [ScopeAction.PUBLISH])
+    if not scopes:
+        raise click.UsageError(
+            "The tenant has no project. Run `restante project create` first, or pass --scope."
+        )
     found, _ = get_or_create(
         _build_finder(tenant, PrincipalKind.SERVICE, name),
         lambda s: create_service(
@@ -429,7 +450,13 @@ def service_create(tenant: str, name: str, *, scopes: tuple[str, ...], if_missin
         ),
         if_missing=if_missing,
     )
-    _print_client(found)
+    _print_client(found, name, scopes)
+
+
+def _list_default_scopes(tenant: str, actions: Sequence[ScopeAction]) -> list[str]:
+    """Return the scopes for these actions in the tenant's first project, if it has one."""
+    slug = run(lambda session: find_first_project(session, get_tenant(session, tenant).id))
+    return [f"agent:{slug}:{action}" for action in actions] if slug else []
 
 
 def _build_finder(
@@ -447,17 +474,24 @@ def _build_finder(
     return find
 
 
-def _print_client(found: Client | EnrolledClient, **urls: str) -> None:
+def _print_client(
+    found: Client | EnrolledClient, name: str, scopes: Sequence[str], **urls: str
+) -> None:
     data = {f"{found.kind}_id": found.public_id, **urls, "client_id": found.public_id}
     if isinstance(found, Client):
         text = describe_creation(found.kind, found.name, found.public_id, is_new=False)
         print_creation(data, text, is_new=False)
         return
     data["client_secret"] = found.client_secret
-    print_creation(data, format_credentials(data), is_new=True)
+    if not wants_json():
+        granted = " ".join(scopes) or "none"
+        print_notice(escape_unprintable(f"Created {found.kind} {name}. Scopes: {granted}"))
+        for label, url in urls.items():
+            print_notice(f"{label}: {url}")
+    print_creation(data, format_credentials(found.public_id, found.client_secret), is_new=True)
 
 
-def format_credentials(fields: dict[str, str]) -> str:
-    """Format the fields of a new secret as aligned lines, with a reminder to save it."""
-    lines = [f"{name + ':':<15}{value}" for name, value in fields.items()]
-    return "\n".join([*lines, "Save the secret now. It will not be shown again."])
+def format_credentials(client_id: str, secret: str) -> str:
+    """Format a new secret as lines that a shell can source, with a reminder to save it."""
+    exports = format_exports(build_client_variables(load_public_url(), client_id, secret))
+    return f"{exports}\n# Save the secret now. It will not be shown again."

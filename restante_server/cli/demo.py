@@ -30,15 +30,21 @@ from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Role
 from restante.operations.instance_dir import write_private
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope, parse_scopes
+from restante.permissions.scopes import (
+    DEFAULT_AGENT_ACTIONS,
+    ProjectScope,
+    ScopeAction,
+    TenantScope,
+    parse_scopes,
+)
+from restante.questions.inboxes import create_approvals_inbox
 from restante.storage.transaction import Database
 from restante.tokens import new_secret
+from restante_server.cli.output import build_client_variables, format_exports
 from restante_server.demo import PROJECT, TENANT
 
 AGENT = "demo-agent"
-GRANTS = [
-    f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory", "callback")
-]
+GRANTS = [f"agent:{PROJECT}:{action}" for action in (*DEFAULT_AGENT_ACTIONS, ScopeAction.CALLBACK)]
 MEMBER = "operator@localhost"
 BACKOFF = {"base_seconds": 1.0, "max_seconds": 5.0}
 """Short retry delays, so that a failing event reaches quarantine while the user watches."""
@@ -62,16 +68,13 @@ def make_demo(database: Database, folder: Path, url: str) -> Demo | None:
     clients = database.run(_create_demo_tenant)
     if clients is not None:
         for file, client in zip(files, clients, strict=True):
-            variables = {
-                "RESTANTE_URL": url,
-                "RESTANTE_CLIENT_ID": client.public_id,
-                "RESTANTE_CLIENT_SECRET": client.client_secret,
-            }
+            variables = build_client_variables(url, client.public_id, client.client_secret)
             _write_env_file(file, variables)
     elif not all(file.exists() for file in files):
         return None
     for file in files:
         _update_url(file, url)
+    database.run(_add_approvals_inbox)
     demo = Demo(*files)
     variables = _read_env_file(demo.agent_file)
     if "RESTANTE_CALLBACK_SECRET" not in variables:
@@ -128,6 +131,11 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
     return agent, producer
 
 
+def _add_approvals_inbox(session: Session) -> None:
+    """Create the question inbox. This runs at every start, because an older demo lacks it."""
+    create_approvals_inbox(session, get_tenant(session, TENANT).id, IN_PROCESS)
+
+
 def _grant_callback_scope(session: Session) -> None:
     """Add the scope that an older demo's agent lacks, unless an admin has changed its grants."""
     tenant_id = get_tenant(session, TENANT).id
@@ -148,9 +156,7 @@ def _grant_callback_scope(session: Session) -> None:
 
 
 def _write_env_file(file: Path, variables: dict[str, str]) -> None:
-    write_private(
-        file, "".join(f"export {name}={shlex.quote(text)}\n" for name, text in variables.items())
-    )
+    write_private(file, format_exports(variables) + "\n")
 
 
 def _read_env_file(file: Path) -> dict[str, str]:

@@ -16,6 +16,7 @@ from restante.members import accounts
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Member, Role
 from restante.operations.instance_dir import require_writable, write_private
+from restante.questions.inboxes import create_approvals_inbox
 from restante_server import config
 from restante_server.cli.base import command
 from restante_server.cli.db import upgrade_schema
@@ -41,9 +42,9 @@ PROJECT = "main"
 def init(email: str, url: str | None, name: str | None) -> None:
     """Set up a new server and print a sign-in link.
 
-    This creates the tables, the secret key, a tenant, the project main and a tenant admin. The
-    files go in instance/ under the current folder. Run the command again to finish an interrupted
-    setup, or to get a new link.
+    This creates the tables, the secret key, a tenant, the project main, a tenant admin and the
+    question inbox approvals. The files go in instance/ under the current folder. Run the command
+    again to finish an interrupted setup, or to get a new link.
     """
     email = accounts.check_email(email)
     if name is not None:
@@ -114,4 +115,5 @@ def _set_up(session: Session, email: str, name: str | None) -> tuple[Member, str
     admin = accounts.create_member(
         session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit
     )
+    create_approvals_inbox(session, tenant.id, audit)
     return admin, create_link(session, admin, LinkPurpose.INVITE, audit=audit), True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
@@ -52,6 +53,16 @@ def format_cell(value: object) -> str:
     """Format a value for a table, with a dash if it is empty."""
     text = " ".join(value) if isinstance(value, list) else "" if value is None else str(value)
     return escape_unprintable(text or "-")
+
+
+def build_client_variables(url: str, client_id: str, secret: str) -> dict[str, str]:
+    """Return the environment variables that the SDKs, `restante-agent` and the relay read."""
+    return {"RESTANTE_URL": url, "RESTANTE_CLIENT_ID": client_id, "RESTANTE_CLIENT_SECRET": secret}
+
+
+def format_exports(variables: dict[str, str]) -> str:
+    """Format environment variables as lines that a shell can source."""
+    return "\n".join(f"export {name}={shlex.quote(text)}" for name, text in variables.items())
 
 
 def serialize_fields(record: object, *names: str) -> dict[str, Any]:

@@ -113,11 +113,11 @@ def source() -> None:
     examples=[
         (
             "restante source create --tenant acme --name github --scheme github\n"
-            "--project shop --recipient reviewer --type github.pull_request"
+            "--recipient reviewer --type github.pull_request"
         ),
         (
             "restante source create --tenant acme --name slack --scheme slack\n"
-            "--project shop --recipient helper --secret-file slack-secret.txt"
+            "--recipient helper --secret-file slack-secret.txt"
         ),
     ],
 )
@@ -130,7 +130,9 @@ def source() -> None:
     metavar="SCHEME",
     help=f"The provider, or how it signs its deliveries: {', '.join(Scheme)}.",
 )
-@click.option("--project", required=True, metavar="SLUG", help="The project of the events.")
+@click.option(
+    "--project", metavar="SLUG", help="The project of the events. Default: the tenant's first."
+)
 @recipient_option(required=True)
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @setting_options

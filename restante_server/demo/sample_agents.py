@@ -23,7 +23,6 @@ from typing import Any
 from restante_agent import Agent, Ask, Client, Delivery, NotFound, Publication, RestanteError
 from restante_agent.callbacks import Receiver
 
-PROJECT = "demo"
 CONSUMER = "sample-worker"
 RETRY_SECONDS = 5
 FIRST_SLEEP_SECONDS = 15
@@ -112,11 +111,10 @@ def run_translator(client: Client) -> None:
 
 def run_billing(client: Client, shop: Client) -> None:
     """Give the first invoices to the handler with bugs, and then switch to the fixed handler."""
-    if recall(shop, "has-sent-invoices") is None:
+    if shop.memory.get("has-sent-invoices", default=None).value is None:
         invoices = [
             Publication(
                 recipients=["sample-billing"],
-                project=PROJECT,
                 type="invoice.check",
                 title=f"Check invoice {number}",
                 payload=invoice,
@@ -127,7 +125,7 @@ def run_billing(client: Client, shop: Client) -> None:
         shop.publish_many(invoices, idempotency_key="invoices")
         agent = Agent(client, check_invoice_with_bugs, consumer=CONSUMER)
         agent.run(until_empty=True, handle_signals=False)
-        shop.memory.put(PROJECT, "has-sent-invoices", value=True)
+        shop.memory.put("has-sent-invoices", value=True)
     run_worker(client, check_invoice)
 
 
@@ -153,12 +151,12 @@ def serve_callback(listener: socket.socket, url: str, secret: str) -> None:
 
 def register_callback(client: Client, url: str, secret: str) -> None:
     """Register the URL only once, so that an admin's decision outlasts a restart."""
-    callbacks = client.callbacks.list(project=PROJECT)
+    callbacks = client.callbacks.list()
     for callback in callbacks:
         if callback.url != url:
-            client.callbacks.delete(callback.callback_id, project=PROJECT)
+            client.callbacks.delete(callback.callback_id)
     if not any(callback.url == url for callback in callbacks):
-        client.callbacks.create(url, secret, projects=[PROJECT])
+        client.callbacks.create(url, secret)
 
 
 # The shop publishes the events.
@@ -194,7 +192,7 @@ def run_shop(shop: Client, batch: Batch, quiet_at: float) -> None:
 
 def send_batch(shop: Client, batch: Batch) -> None:
     """Publish a batch unless the last one is unfinished, so that no backlog grows forever."""
-    last = recall(shop, batch.recipient)
+    last = shop.memory.get(batch.recipient, default=None).value
     if last and is_unfinished(shop, last["event_id"]):
         return
     first_number = last["number"] + 1 if last else 1001
@@ -202,7 +200,6 @@ def send_batch(shop: Client, batch: Batch) -> None:
     publications = [
         Publication(
             recipients=[batch.recipient],
-            project=PROJECT,
             type=batch.type,
             title=f"{batch.title} {number}",
             payload={"id": number},
@@ -212,7 +209,7 @@ def send_batch(shop: Client, batch: Batch) -> None:
     # With this key, a crash before the write to memory causes no duplicates.
     sent = shop.publish_many(publications, idempotency_key=f"{batch.type}-{first_number}")
     last = {"number": numbers[-1], "event_id": sent.events[-1].event_id}
-    shop.memory.put(PROJECT, batch.recipient, last)
+    shop.memory.put(batch.recipient, last)
 
 
 def is_unfinished(shop: Client, event_id: str) -> bool:
@@ -221,14 +218,6 @@ def is_unfinished(shop: Client, event_id: str) -> bool:
         return shop.receipts.get(event_id).status in ("pending", "scheduled", "claimed")
     except NotFound:
         return False
-
-
-def recall(client: Client, key: str) -> Any:
-    """Return a value from the agent's memory on the server, or None."""
-    try:
-        return client.memory.get(PROJECT, key).value
-    except NotFound:
-        return None
 
 
 def keep_trying(task: Callable[[], None]) -> None:

@@ -227,8 +227,8 @@ def test_signed_requests_work_through_proxy(
         (event,) = client.claim().events
         assert event.producer.signed
         for key in ("a/b", "a b~é?#%;:@+", "заметки/1"):
-            client.memory.put("p", key, key)
-            assert client.memory.get("p", key).value == key
+            client.memory.put(key, key)
+            assert client.memory.get(key).value == key
 
 
 @pytest.fixture(scope="module")

@@ -53,11 +53,11 @@ def connect_and_publish() -> Client:
 def forked_children_get_their_own_responses() -> None:
     def read(number: int) -> None:
         with client:
-            assert {client.memory.get("demo", f"key{number}").value for _ in range(40)} == {number}
+            assert {client.memory.get(f"key{number}").value for _ in range(40)} == {number}
 
     client = Client()
     for number in range(4):
-        client.memory.put("demo", f"key{number}", number)
+        client.memory.put(f"key{number}", number)
     for child in [fork(partial(read, number)) for number in range(4)]:
         expect_exit(child)
     read(0)

@@ -54,19 +54,19 @@ def test_put_get_patch_and_delete(server: Server) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         key = "répertoire/a b?#%"
-        first = client.memory.put(PROJECT, key, {"n": 2**70, "x": None}, if_version=0)
+        first = client.memory.put(key, {"n": 2**70, "x": None}, if_version=0)
         assert (first.version, first.value, first.deleted) == (1, {"n": 2**70, "x": None}, False)
-        assert client.memory.get(PROJECT, key) == first
-        merged = client.memory.patch(PROJECT, key, {"x": 1}, if_version=1)
+        assert client.memory.get(key) == first
+        merged = client.memory.patch(key, {"x": 1}, if_version=1)
         assert merged.value == {"n": 2**70, "x": 1}
         with pytest.raises(VersionConflict) as refused:
-            client.memory.put(PROJECT, key, 1, if_version=1)
+            client.memory.put(key, 1, if_version=1)
         assert refused.value.current_version == 2
-        gone = client.memory.delete(PROJECT, key)
+        gone = client.memory.delete(key)
         assert (gone.deleted, gone.value, gone.version) == (True, None, 3)
         with pytest.raises(NotFound):
-            client.memory.get(PROJECT, key)
-        assert client.memory.put(PROJECT, key, None).value is None
+            client.memory.get(key)
+        assert client.memory.put(key, None).value is None
         changes = client.memory.list(0)
         assert [(e.key, e.version) for e in changes.entries] == [(key, 4)]
         with pytest.raises(RevisionGone) as lost:
@@ -78,7 +78,7 @@ def test_put_get_patch_and_delete(server: Server) -> None:
 def test_service_writes_an_agents_memory(server: Server) -> None:
     agent, scribe = server.agent(*ALL), server.service("tenant:memory:write")
     with agent.client() as client, scribe.client() as writer:
-        entry = writer.memory.put(PROJECT, "k", 1, agent_id=agent.client_id)
+        entry = writer.memory.put("k", 1, agent_id=agent.client_id)
         (event,) = client.events.list().events
         assert (event.type, event.payload["version"]) == ("memory_update", entry.version)
 
@@ -87,15 +87,15 @@ def test_view_catches_up_with_the_server(server: Server) -> None:
     agent = server.agent(*ALL)
     with agent.client() as client:
         for number in range(25):
-            client.memory.put(PROJECT, f"k{number}", number)
+            client.memory.put(f"k{number}", number)
         first = client.inbox.state(limit=10)
         assert len(first.memory) == 10
         assert client.inbox.state(page_token=first.next_page_token).next_page_token is None
         view = MemoryView()
         catch_up(client, view)
         assert view.values(PROJECT) == {f"k{number}": number for number in range(25)}
-        client.memory.delete(PROJECT, "k3")
-        view.take([client.memory.put(PROJECT, "k4", "new")])
+        client.memory.delete("k3")
+        view.take([client.memory.put("k4", "new")])
         catch_up(client, view)
         assert view.get(PROJECT, "k3") is None
         assert view.get(PROJECT, "k4").value == "new"  # type: ignore[union-attr]  # The key exists.
@@ -103,7 +103,7 @@ def test_view_catches_up_with_the_server(server: Server) -> None:
     async def likewise() -> None:
         other = MemoryView()
         async with agent.async_client() as client:
-            await client.memory.put(PROJECT, "async", 1)
+            await client.memory.put("async", 1)
             await catch_up_async(client, other)
         assert other.values(PROJECT) == {**view.values(PROJECT), "async": 1}
 
@@ -116,7 +116,7 @@ def test_turn_applies_all_parts_or_none(server: Server) -> None:
         client.publish_many([make_publication(agent), make_publication(agent)])
         one, two = client.claim(limit=2).events
         parts: dict[str, Any] = {
-            "memory": [MemoryWrite(PROJECT, "k", {"a": 1}, if_version=0)],
+            "memory": [MemoryWrite("k", {"a": 1}, if_version=0)],
             "publish": [make_publication(other)],
             "projects": [PROJECT],
         }
@@ -150,9 +150,9 @@ def handler_results(other: Account, seen: list[Delivery]) -> Any:
                     memory={"k": 1, "gone": None},
                 )
             case 1:
-                return Turn(reject=Reject("never"), memory=[MemoryWrite(PROJECT, "l", 2)])
+                return Turn(reject=Reject("never"), memory=[MemoryWrite("l", 2)])
             case 2:  # The server refuses this turn, so the attempt fails and nothing is applied.
-                return Turn(memory=[MemoryWrite(PROJECT, "k", 3, if_version=99)])
+                return Turn(memory=[MemoryWrite("k", 3, if_version=99)])
             case _:
                 return Turn(ack=Ack(), release=Release())
 
@@ -164,7 +164,7 @@ def test_handler_can_return_turns(server: Server, tmp_path: Path, kind: str) -> 
     agent, other = server.agent(*ALL), server.agent()
     with agent.client() as client:
         client.publish_many([make_publication(agent, n=n) for n in range(4)])
-        client.memory.put(PROJECT, "gone", 1)
+        client.memory.put("gone", 1)
         seen: list[Delivery] = []
         handle = handler_results(other, seen)
         if kind == "blocking":
@@ -185,10 +185,10 @@ def test_handler_can_return_turns(server: Server, tmp_path: Path, kind: str) -> 
             summary = anyio.run(run)
         assert (summary.acked, summary.rejected, summary.failed) == (1, 1, 2)
         assert client.receipts.get(seen[0].event.event_id).result == {"done": True}
-        assert client.memory.get(PROJECT, "k").value == 1
-        assert client.memory.get(PROJECT, "l").value == 2
+        assert client.memory.get("k").value == 1
+        assert client.memory.get("l").value == 2
         with pytest.raises(NotFound):
-            client.memory.get(PROJECT, "gone")
+            client.memory.get("gone")
         failed = client.events.get(seen[2].event.event_id).last_error
         assert failed is not None
         assert (failed["code"], failed["outcome"]) == ("turn_conflict", "none")
@@ -203,8 +203,8 @@ def test_recovery_hook_receives_the_whole_state(server: Server, tmp_path: Path) 
     agent = server.agent(*ALL)
     with agent.client() as client:
         for number in range(5):
-            client.memory.put(PROJECT, f"k{number}", number)
-        client.memory.delete(PROJECT, "k0")
+            client.memory.put(f"k{number}", number)
+        client.memory.delete("k0")
         client.publish(make_publication(agent, n=1))
         given: list[tuple[CursorGone, State | None]] = []
         runner = Agent(

@@ -38,7 +38,7 @@ async def handle(delivery: Delivery) -> None:
 
 client = Client(timeout=5, max_retries=0)
 assert_type(client.publish("a", {}, ordering_key="k"), types.PublishResult)
-assert_type(client.memory.put("p", "k", 1), types.MemoryEntry)
+assert_type(client.memory.put("k", 1), types.MemoryEntry)
 client.publish("a", {}, order_key="k")  # wrong
 client.publish("a", {}, priority="high")  # wrong
 client.ask("a", {}, order_key="k")  # wrong

@@ -13,7 +13,7 @@ const sent = await new Client().publish("reviewer", task, { orderingKey: "k", ex
 const receipt: Receipt = await client.receipts.get(sent.event_id, { waitSeconds: 5 });
 await client.publishMany([{ to: "reviewer", payload: task, backoff: { baseSeconds: 1, maxSeconds: 5 } }]);
 await client.ask("approvals", task, { requirePerson: true, timeout: 600 });
-await client.memory.put("demo", "last", receipt, { ifVersion: 0 });
+await client.memory.put("last", receipt, { ifVersion: 0 });
 await client.release(sent.event_id, 1, { error: new AttemptFailed("busy") });
 await client.schedules.create("daily", "0 9 * * *", { to: "reviewer", payload: task }).catch((error) => error instanceof ScheduleExists);
 new Agent(client, ({ event }) => event.payload.text.length);

@@ -129,10 +129,10 @@ def use_room(site: Installation, name: str) -> None:
 
 
 def use_memory(site: Installation, name: str) -> None:
-    site.sdk.memory.put("main", name, {"a": 1})
-    site.sdk.memory.patch("main", name, {"b": 2})
-    assert site.sdk.memory.get("main", name).value == {"a": 1, "b": 2}
-    site.sdk.memory.delete("main", name)
+    site.sdk.memory.put(name, {"a": 1})
+    site.sdk.memory.patch(name, {"b": 2})
+    assert site.sdk.memory.get(name).value == {"a": 1, "b": 2}
+    site.sdk.memory.delete(name)
     site.agents["sender"].call("GET", "/agents/me/state")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
+from restante.permissions.scopes import DEFAULT_AGENT_ACTIONS, ProjectScope, Scope, ScopeAction
 
 _ACTION_LABELS = {
     ScopeAction.READ: ("Read", "its events in"),
@@ -48,20 +48,20 @@ PRESETS = (
     ScopePreset(
         "consumer",
         "Consumer",
-        "Claims and processes its events.",
-        (ScopeAction.READ, ScopeAction.CLAIM),
+        "Claims and processes its events, and keeps its own memory.",
+        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.MEMORY),
     ),
     ScopePreset(
         "consumer_publisher",
         "Consumer and publisher",
-        "Processes its events and publishes events to agents in the project.",
-        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH),
+        "Also publishes events, asks questions and creates schedules.",
+        DEFAULT_AGENT_ACTIONS,
     ),
     ScopePreset(
         "callback_consumer",
         "Callback consumer",
-        "Processes and publishes events, and can register callbacks to receive them.",
-        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK),
+        "Does all of that, and can register callbacks to receive its events.",
+        (*DEFAULT_AGENT_ACTIONS, ScopeAction.CALLBACK),
     ),
 )
 PRESETS_BY_NAME = {preset.name: preset for preset in PRESETS}

@@ -15,7 +15,7 @@ from restante.callbacks.scheduler import load_active_agents
 from restante.permissions.scopes import ScopeAction
 from restante_server.app_root import APP_ROOT
 from restante_server.cli.demo import AGENT, shorten_path
-from restante_server.demo import PROJECT, TENANT
+from restante_server.demo import TENANT
 from restante_server.extensions import app_state
 
 _EXAMPLE = APP_ROOT / "examples" / "callback_receiver.py"
@@ -31,10 +31,11 @@ class CallbackCommands:
     needs_scope: bool = False
 
 
-def build_commands(project: str | None = None) -> CallbackCommands:
-    """Return the commands for an agent that has the `callback` scope in `project`, if in any."""
-    words = f"callback register {_choose_url()} --project {project or 'PROJECT'}"
-    return CallbackCommands(f"restante-agent {words}", needs_scope=project is None)
+def build_commands(project: str | None = None, *, needs_scope: bool = True) -> CallbackCommands:
+    """Return the commands for any agent. `project` is needed if it is not the agent's default."""
+    option = f" --project {project}" if project else ""
+    register = f"restante-agent callback register {_choose_url()}{option}"
+    return CallbackCommands(register, needs_scope=needs_scope)
 
 
 def load_agent_commands(session: Session, agent_id: bytes) -> CallbackCommands:
@@ -44,7 +45,8 @@ def load_agent_commands(session: Session, agent_id: bytes) -> CallbackCommands:
         return build_commands()
     if agent.name == AGENT and (commands := build_demo_commands()):
         return commands
-    return build_commands(projects[0].slug)
+    slugs = [project.slug for project in projects]
+    return build_commands(None if agent.default_project in slugs else slugs[0], needs_scope=False)
 
 
 def build_demo_commands() -> CallbackCommands | None:
@@ -53,7 +55,7 @@ def build_demo_commands() -> CallbackCommands | None:
     if port is None or not is_local_demo() or current_user.member.tenant_name != TENANT:
         return None
     start = _run_as("agent", "flask", f"--app {_quote(_EXAMPLE)} run --port {port}")
-    register = f"callback register {_choose_url()} --project {PROJECT}"
+    register = f"callback register {_choose_url()}"
     publish = f"""publish --to {AGENT} --type greeting '{{"text": "Hello"}}'"""
     return CallbackCommands(
         start=start if _EXAMPLE.exists() else None,

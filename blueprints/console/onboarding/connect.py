@@ -59,7 +59,7 @@ def _render_tab(
     """
     inbox, tenant_id = load_inbox(session, agent_id), current_user.admin.tenant_id
     agent = inbox.agent
-    projects = list_granted_projects(session, tenant_id, agent.id, ScopeAction.CLAIM)
+    projects = list_granted_projects(session, agent, ScopeAction.CLAIM)
     project = request.values.get("project")
     project = project if project in projects else next(iter(projects), None)
     guides = build_guides(

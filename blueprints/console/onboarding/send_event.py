@@ -161,7 +161,7 @@ def _render_form(session: Session, form: EventForm) -> Response:
     if agent is None:
         claimable = projects = load_slugs(session)
     else:
-        list_projects = partial(list_granted_projects, session, admin.tenant_id, agent.id)
+        list_projects = partial(list_granted_projects, session, agent)
         claimable = list_projects(ScopeAction.CLAIM)
         projects = claimable or list_projects(ScopeAction.READ)
     return render_form(

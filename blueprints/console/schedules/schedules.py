@@ -164,10 +164,10 @@ def _create(session: Session, recipient: str, project: str, payload: str, **fiel
     creator = manage.load_creator(session, current_user.member.public_id)
     if (agent := find_recipient(session, recipient)) is None:
         raise errors.ValidationFailed.at("/recipient", "is unknown. Choose an agent from the list")
-    granted = list_granted_projects(session, creator.tenant_id, agent.id, ScopeAction.CLAIM)
+    granted = list_granted_projects(session, agent, ScopeAction.CLAIM)
     if not granted:
         raise errors.ValidationFailed.at("/recipient", "cannot claim events. Grant it that scope")
-    project = project or (granted[0] if len(granted) == 1 else "")
+    project = project or (granted[0] if len(granted) == 1 else agent.default_project or "")
     if project not in granted:
         raise errors.ValidationFailed.at("/project", f"must be one of: {', '.join(granted)}")
     event_type = orjson.loads(payload).get("type", DEFAULT_TYPE)

@@ -55,7 +55,7 @@ Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is c
 Title = Annotated[str | None, Field(description="One line for people.")]
 Project = Annotated[
     Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")] | None,
-    Field(description="Required only if you have several projects and give no lease."),
+    Field(description="Default: the lease's project, or else your default project."),
 ]
 IdempotencyKey = Annotated[
     Annotated[str, Field(pattern=r"^[!-~]{1,128}$")] | None,

@@ -120,11 +120,13 @@ class ToolContext:
 
         Raises:
             InsufficientScope: The caller may perform the action in no project.
-            ToolFailure: There is more than one choice.
+            ToolFailure: There are several choices, and the caller's default is not among them.
         """
         choices = self.list_projects(action) or self.options.project
         if not choices:
             raise self.principal.build_action_error(action)
+        if self.principal.default_project in choices:
+            return self.principal.resolve_project(None)
         if len(choices) > 1:
             raise ToolFailure(
                 f"The project argument is required, because you have several: {', '.join(choices)}.",

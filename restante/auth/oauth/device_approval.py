@@ -349,6 +349,7 @@ def list_agent_choices(
         Client.kind == PrincipalKind.AGENT.value,
         Client.status == "active",
         Client.name > after,
+        ~Client.answered_by_people,  # A login could not claim from a question inbox.
     )
     if search:
         query = query.where(func.lower(Client.name).contains(search.lower(), autoescape=True))

@@ -29,7 +29,7 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.models.accounts import Client
 from restante.permissions.principal import Principal
-from restante.permissions.scopes import SLUG
+from restante.permissions.scopes import DEFAULT_PROJECT, SLUG
 from restante.permissions.token_scopes import expand_grants
 from restante.storage.application import AnySession, join_transaction, write_in_transaction
 from restante.storage.tenant_status import not_suspended
@@ -83,7 +83,7 @@ def publish(
     ]
     with write_in_transaction(session) as joined:
         agent_ids = resolve_addresses(joined, producer.tenant_id, addresses)
-        publications = [_resolve(item, agent_ids) for item in messages]
+        publications = [_resolve(item, producer, agent_ids) for item in messages]
         with report_addresses_as_given(agent_ids):
             return publish_resolved(joined, producer, publications)
 
@@ -113,14 +113,16 @@ def producer_of(session: AnySession, public_id: str) -> Principal:
         )
     projects = load_projects(session, row.tenant_id)
     scopes = frozenset(expand_grants(get_grants(session, principal_id), projects.keys()))
-    return Principal(row.tenant_id, kind, principal_id, row.name, scopes, projects)
+    return Principal(
+        row.tenant_id, kind, principal_id, row.name, scopes, projects, row.default_project
+    )
 
 
 def message(
     recipients: Sequence[str],
     *,
-    project: str,
     payload: Mapping[str, Any],
+    project: str | None = None,
     type: str | None = None,
     title: str | None = None,
     priority: int = 0,
@@ -162,7 +164,7 @@ def message(
     _check_text("idempotency_key", idempotency_key, 128)
     _check(
         "project",
-        SLUG.fullmatch(project),
+        project is None or SLUG.fullmatch(project),
         "must be 1 to 64 letters, digits, hyphens or underscores",
     )
     _check(
@@ -214,7 +216,7 @@ def message(
         _check_finite(payload, "/payload")
     publication = Publication(
         recipients=(),
-        project=project,
+        project=project or DEFAULT_PROJECT,
         type=str(event_type),
         payload=text,
         title=title,
@@ -235,14 +237,17 @@ def message(
     return Message(publication, tuple(recipients), reply_to)
 
 
-def _resolve(item: Message | Publication, agent_ids: Mapping[str, bytes]) -> Publication:
+def _resolve(
+    item: Message | Publication, producer: Principal, agent_ids: Mapping[str, bytes]
+) -> Publication:
     if isinstance(item, Publication):
         return item
     recipients = tuple(agent_ids[address] for address in item.recipients)
     # An agent can be listed once by name and once by id.
     _check("recipients", len(set(recipients)) == len(recipients), _REPEATED_RECIPIENT)
     reply_to = None if item.reply_to is None else agent_ids[item.reply_to]
-    return replace(item.publication, recipients=recipients, reply_to=reply_to)
+    project = producer.resolve_project(item.publication.project)
+    return replace(item.publication, project=project, recipients=recipients, reply_to=reply_to)
 
 
 def _check(name: str, condition: object, problem: str) -> None:

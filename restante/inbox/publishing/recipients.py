@@ -21,11 +21,17 @@ from restante.context import context
 from restante.errors import RecipientRefused, RestanteError, TurnConflict, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
 from restante.inbox.publishing.publication import Publication
+from restante.members.approvals import APPROVALS
 from restante.models.accounts import Client, GrantedScope, Tenant
 from restante.permissions.principal import CachedProject, Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.statements import CompiledStatement
+
+_NO_QUESTION_INBOX = (
+    "A recipient does not exist or has no access to the project. To ask a person, send the question "
+    "to a question inbox. The console lists and creates those under Questions."
+)
 
 
 class RecipientRow(NamedTuple):
@@ -158,7 +164,11 @@ def report_addresses_as_given(agent_ids: Mapping[str, bytes]) -> Iterator[None]:
         refused = set(error.members["recipients"])
         resolved = {text: encode_id(Prefix.AGENT, raw) for text, raw in agent_ids.items()}
         given = {text for text, public_id in resolved.items() if public_id in refused}
-        return RecipientRefused(recipients=sorted(given | (refused - set(resolved.values()))))
+        means_person = any(text == APPROVALS or "@" in text for text in given)
+        return RecipientRefused(
+            _NO_QUESTION_INBOX if means_person else None,
+            recipients=sorted(given | (refused - set(resolved.values()))),
+        )
 
     try:
         yield

@@ -3,6 +3,7 @@ import { isObject, randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { checkNames, checkRange } from "./options.js";
 import { toQuestion } from "./publication.js";
+import { DEFAULT_PROJECT } from "./requests.js";
 import { uniform } from "./timing.js";
 
 const DEFAULT_TIMEOUT_SECONDS = 60;
@@ -41,8 +42,7 @@ export function ask(client, to, payload, { timeout, signal, requirePerson, idemp
     const question = toQuestion({ ...fields, to, payload });
     const { events } = await waiter.send((sender) => sender.publish(question, { idempotencyKey }));
     // The token of the publish also covers the receipt, even without the read scope.
-    const { defaultProject, projectsByRecipient } = client.core.server;
-    return waiter.follow({ event_id: events[0].event_id }, fields.project ?? defaultProject ?? projectsByRecipient.get(to));
+    return waiter.follow({ event_id: events[0].event_id }, fields.project ?? DEFAULT_PROJECT);
   });
 }
 

@@ -92,7 +92,7 @@ export class TokenCache {
   async #fetch(core, scope, fresh) {
     const request = (names) =>
       core.credentials.fetchToken(core, { scope: names, fresh }).catch((error) => {
-        if (!(error instanceof errors.InvalidScope && names)) throw error;
+        if (!(error instanceof errors.InvalidScope && names) || names.includes("~")) throw error;
         throw new errors.InvalidScope(error.error, `${error.description} Requested: ${names}.`);
       });
     const token = await request(scope?.replaceAll("?", "") ?? null).catch((error) => {

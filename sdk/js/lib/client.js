@@ -6,7 +6,7 @@ import { ConfigurationError, StaleClaim } from "./errors.js";
 import { parseBody } from "./http.js";
 import { toFields } from "./options.js";
 import { addEventFields, toMessage, toRelease } from "./publication.js";
-import { ASK_SCOPE, isReplayed, joinScopes, parseResults, publishScope, segment, withDefaults, withQuestions } from "./requests.js";
+import { ASK_SCOPE, isReplayed, joinScopes, parseResults, publishScope, segment, withCause, withQuestions } from "./requests.js";
 import * as resources from "./resources.js";
 import { NotificationStream } from "./stream.js";
 
@@ -120,7 +120,7 @@ async function sendPublish(core, content, idempotencyKey) {
   // publish the same message only once.
   const getsCause = core.causationId !== null && !Array.isArray(content) && content.causation_id == null;
   const usesField = getsCause && idempotencyKey != null && content.idempotency_key == null;
-  const publications = await withDefaults(core, usesField ? [{ ...content, idempotency_key: key }] : [content].flat());
+  const publications = withCause(core, usesField ? [{ ...content, idempotency_key: key }] : [content].flat());
   const response = await core.request("POST", "/api/v1/events", {
     body: Array.isArray(content) ? { events: publications } : publications[0],
     headers: { "idempotency-key": usesField ? randomId() : key },

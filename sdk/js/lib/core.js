@@ -76,7 +76,7 @@ export class ClientCore {
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
-      server: { version: null, defaultProject: null, projectsByRecipient: new Map() },
+      server: { version: null },
     });
   }
 
@@ -147,6 +147,7 @@ export class ClientCore {
       if (response && isSuccess(response, options)) return response;
 
       const error = networkError ?? errorFromResponse(response);
+      if (error instanceof errors.InsufficientScope && error.requiredScope) throw this.#explainMissingScope(error);
       if (error instanceof errors.Unauthenticated) {
         wasReplayed ||= error.slug === "signature-nonce-replayed";
         if (this.isStale(startedAt)) continue;
@@ -166,6 +167,17 @@ export class ClientCore {
       probePassed = size > SMALL_BODY_BYTES && (await this.#probeServer());
       if (!probePassed) await backOff(error, wasReplayed);
     }
+  }
+
+  /** Replace the server's advice, which is for callers who request their own tokens. */
+  #explainMissingScope({ problem, requiredScope: scope }) {
+    let remedy = `Check the project's name, or ask an administrator to run \`restante agent grant ${this.credentials.principalId} ${scope}\`.`;
+    if (this.credentials.scope !== null) {
+      remedy = "Add it to the client's scope option, or ask an administrator to grant it.";
+    } else if (!this.isAgent) {
+      remedy = `Check the project's name. A service's scopes cannot change, so ask an administrator for a new one: \`restante service create --name NAME --scope ${scope}\`.`;
+    }
+    return new errors.InsufficientScope({ ...problem, detail: `The token lacks the scope ${scope}. ${remedy}` });
   }
 
   /** Return whether an attempt is so old that its rejection says nothing about the next one. */

@@ -1,4 +1,4 @@
-/** What the client's calls share: paths, paging, token scopes, and the default project and cause. */
+/** What the client's calls share: paths, paging, token scopes, and the default cause. */
 import { isObject } from "./encoding.js";
 import { ConfigurationError, InvalidScope, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem } from "./http.js";
@@ -6,6 +6,8 @@ import { toRelease } from "./publication.js";
 
 /** A release that asks needs two scopes in its event's project, which only the server knows. */
 export const ASK_SCOPE = "granted";
+/** In a path or a scope, the server replaces this with the client's default project. */
+export const DEFAULT_PROJECT = "~";
 const LIST_PAGE_SIZE = 100;
 
 /** Return the results of a batch of settlements, each with its problem as an `error`, or null if it succeeded. */
@@ -31,59 +33,24 @@ export const joinScopes = (scopes) => [...new Set(scopes)].sort().join(" ");
 export const fillIn = (publications, name, value) =>
   publications.map((item) => (isObject(item) && value !== null ? { ...item, [name]: item[name] ?? value } : item));
 
-/** Return the publications or assignments with the default `causation_id` and `project`. */
-export async function withDefaults(core, publications) {
-  const withCause = fillIn(publications, "causation_id", core.causationId);
-  if (publications.every(({ project }) => project != null)) return withCause;
-  return fillIn(withCause, "project", await getDefaultProject(core, publications));
-}
+/** Return the publications or assignments with the default `causation_id`. */
+export const withCause = (core, publications) => fillIn(publications, "causation_id", core.causationId);
 
-/** Return the client's only project, or else the only one of the recipients. It is cached. */
-export async function getDefaultProject(core, publications = []) {
-  const names = publications.flatMap((item) => (item.project == null ? (item.recipients ?? []) : []));
-  const findCached = () => {
-    const found = [...new Set(names.map((name) => core.server.projectsByRecipient.get(name)))];
-    return core.server.defaultProject ?? (found.length === 1 && found[0]);
-  };
-  if (findCached()) return findCached();
-  const remedy = "Set `project` on the publication.";
-  const projects = await fetchPublishableProjects(core, "The event does not name a project.", remedy);
-  if (projects.length === 1) return (core.server.defaultProject = projects[0]);
-  const scope = joinScopes(projects.map(publishScope));
-  for (const agent of names.length ? await listAll(core, "/api/v1/agents", "agents", { scope }) : []) {
-    const only = agent.projects.length === 1 ? agent.projects[0] : null;
-    core.server.projectsByRecipient.set(agent.name, only).set(agent.agent_id, only);
-  }
-  if (findCached()) return findCached();
-  throw new ConfigurationError(
-    `The event does not name a project, and ${core.credentials.principalId} is allowed to publish in several projects: ${projects.slice(0, 10).join(", ")}. ${remedy}`,
-  );
-}
-
-export const publishScope = (project) => (project ? `agent:${project}:publish` : null);
-
-/** Return the publish scope of `project`, or else of all projects in which the client may publish. */
-export async function fetchPublishScope(core, project, options) {
-  if (project || !core.requestsScopes) return publishScope(project);
-  const projects = await fetchPublishableProjects(core, "No project was given.", "Pass the `project` option.", options);
-  return joinScopes(projects.map(publishScope)) || null;
-}
+export const projectScope = (project, action) => `agent:${project ?? DEFAULT_PROJECT}:${action}`;
+export const publishScope = (project) => projectScope(project, "publish");
 
 /**
- * Return the projects in which the client may publish. Throws if there are none, unless `optional` is set. `reason` and
- * `remedy` enclose an error's message.
+ * Return the publish scope of `project`, or else of all projects in which the client may publish. With `optional`, a
+ * client that has no such project gets null, which means the default scope.
  */
-async function fetchPublishableProjects(core, reason, remedy, { optional = false } = {}) {
-  const { projects } = await core.json("GET", "/api/v1/publishable-projects", { expects: "projects" }).catch((error) => {
+export async function fetchPublishScope(core, project, { optional = false } = {}) {
+  if (project || !core.requestsScopes) return publishScope(project);
+  const list = (scope) => core.json("GET", "/api/v1/publishable-projects", { expects: "projects", scope });
+  const { projects } = await list().catch((error) => {
     if (!(error instanceof InvalidScope)) throw error;
-    throw new ConfigurationError(
-      `${reason} The default project cannot be looked up, because this agent has no read or claim scope. ${remedy}`,
-    );
+    return list(publishScope()); // An agent that may only publish gets no default token.
   });
-  if (projects.length || optional) return projects;
-  throw new ConfigurationError(
-    `${core.credentials.principalId} may not publish in any project. Ask an administrator for the publish scope.`,
-  );
+  return joinScopes(projects.map(publishScope)) || (optional ? null : publishScope());
 }
 
 /** Return the items in the field `name` of all pages. */

@@ -6,20 +6,20 @@ import { checkNames, toFields } from "./options.js";
 import { toMessage, toPublication } from "./publication.js";
 import * as requests from "./requests.js";
 
-const { fetchPublishScope, getDefaultProject, joinScopes, listAll, publishScope, segment } = requests;
+const { DEFAULT_PROJECT, fetchPublishScope, joinScopes, listAll, projectScope, publishScope, segment } = requests;
 
 const eventPath = (eventId) => `/api/v1/events/${segment(eventId, "event_id")}`;
 const assignmentPath = (assignmentId) => `/api/v1/assignments/${segment(assignmentId, "assignment_id")}`;
 const roomPath = (roomId) => `/api/v1/rooms/${segment(roomId, "room_id")}`;
 const memberPath = (roomId, agent) => `${roomPath(roomId)}/members/${segment(agent, "agent")}`;
-const callbackScope = (project) => `agent:${segment(project, "project")}:callback`;
+const callbackScope = (project) => projectScope(project, "callback");
 
 export const events = (core) => ({
   list: (query) => readPage(core, query),
   listIfChanged: (etag, query) => readPage(core, query, etag),
   get: async (eventId) => core.json("GET", `${core.agentPath}/inbox/${segment(eventId, "event_id")}`),
   cancel: async (eventId, { project, ...body } = {}) =>
-    core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: publishScope(project) }),
+    core.json("POST", `${eventPath(eventId)}/cancel`, { body, scope: await fetchPublishScope(core, project) }),
 });
 
 export const inbox = (core) => ({
@@ -46,8 +46,9 @@ export const leases = (core, client) => ({
     return requests.parseResults(results);
   },
   async turn(parts, options) {
-    const { projects = [], idempotency_key: key = randomId(), ...body } = { ...toFields(parts), ...toFields(options) };
-    body.publish &&= await requests.withDefaults(core, [body.publish].flat().map(toPublication));
+    const { projects, idempotency_key: key = randomId(), ...body } = { ...toFields(parts), ...toFields(options) };
+    body.publish &&= requests.withCause(core, [body.publish].flat().map(toPublication));
+    body.memory &&= body.memory.map(toMemoryWrite);
     const response = await core.request("POST", `${core.agentPath}/inbox/turn`, {
       headers: { "idempotency-key": key },
       scope: turnScope(body, projects),
@@ -69,7 +70,7 @@ export const agents = (core) => ({
 
 export const assignments = (core) => ({
   async create(payload, options) {
-    const [body] = await requests.withDefaults(core, [{ ...toFields(options), payload }]);
+    const [body] = requests.withCause(core, [{ ...toFields(options), payload }]);
     return create(core, "/api/v1/assignments", body, "assignment_id", publishScope(body.project));
   },
   get: async (assignmentId, options) => getOutcome(core, assignmentPath(assignmentId), "assignment_id", options),
@@ -79,7 +80,7 @@ export const assignments = (core) => ({
 
 export const rooms = (core) => ({
   async create(name, members = [], options) {
-    const { project = await getDefaultProject(core), ...fields } = toFields(options);
+    const { project, ...fields } = toFields(options);
     return create(core, "/api/v1/rooms", { ...fields, name, project, members }, "room_id", publishScope(project));
   },
   list: () => listAll(core, "/api/v1/rooms", "rooms"),
@@ -96,9 +97,13 @@ export const rooms = (core) => ({
 });
 
 export const schedules = (core) => ({
+  async put(name, cron, event, options) {
+    const body = { ...toFields(options), cron, event: toRecurringEvent("put", event) };
+    // The schedule may be in another project now, and a move needs the scopes of both.
+    return requestSchedule(core, "PUT", name, {}, body);
+  },
   async create(name, cron, event, options) {
-    if (!event) throw new ConfigurationError("The event is missing. Call schedules.create(name, cron, { to, payload }).");
-    const body = { ...toFields(options), name, cron, event: await toRecurringEvent(core, event) };
+    const body = { ...toFields(options), name, cron, event: toRecurringEvent("create", event) };
     return create(core, "/api/v1/schedules", body, "schedule_id", publishScope(body.event.project));
   },
   async list({ project, ...query } = {}) {
@@ -109,9 +114,9 @@ export const schedules = (core) => ({
   async update(scheduleId, options) {
     let { event, project, ...changes } = toFields(options);
     if (event) {
-      changes.event = await toRecurringEvent(core, { project, ...event });
+      changes.event = toMessage(event);
       // A move needs the scopes of both projects.
-      project = event.project && event.project !== project ? undefined : changes.event.project;
+      if (event.project && event.project !== project) project = undefined;
     }
     return requestSchedule(core, "PATCH", scheduleId, { project }, changes);
   },
@@ -140,10 +145,10 @@ export const callbacks = (core) => ({
 });
 
 export const memory = (core) => ({
-  get: async (project, key) => core.json("GET", memoryPath(core, project, key)),
-  put: (project, key, value, options) => writeMemory(core, "PUT", project, key, { value }, options),
-  patch: (project, key, merge, options) => writeMemory(core, "PATCH", project, key, { merge }, options),
-  delete: (project, key, options) => writeMemory(core, "DELETE", project, key, undefined, options),
+  get: (key, options) => readMemory(core, key, options),
+  put: (key, value, options) => writeMemory(core, "PUT", key, { value }, options),
+  patch: (key, merge, options) => writeMemory(core, "PATCH", key, { merge }, options),
+  delete: (key, options) => writeMemory(core, "DELETE", key, undefined, options),
   list: async (query) => core.json("GET", `${core.agentPath}/memory`, { query, expects: "entries" }),
 });
 
@@ -154,12 +159,13 @@ async function readPage(core, query, etag) {
 }
 
 /** Return the token scope that a turn needs, or null if the default scope is enough. */
-function turnScope({ memory = [], publish = [] }, projects) {
+function turnScope({ memory = [], publish = [], ack, release, reject }, projects) {
   if (!memory.length && !publish.length) return null;
+  projects ??= ack || release || reject ? [DEFAULT_PROJECT] : [];
   return joinScopes([
-    ...projects.map((project) => `agent:${project}:claim`),
-    ...memory.map(({ project }) => `agent:${project}:memory`),
-    ...publish.map(({ project }) => `agent:${project}:publish`),
+    ...projects.map((project) => projectScope(project, "claim")),
+    ...memory.map(({ project }) => projectScope(project, "memory")),
+    ...publish.map(({ project }) => projectScope(project, "publish")),
   ]);
 }
 
@@ -174,7 +180,7 @@ const recoverDeletion = (response) => (error) => {
 
 /** Get a receipt or an assignment. The publish scope covers both, so an agent needs no read scope with `project`. */
 const getOutcome = (core, path, expects, { project, signal, ...query } = {}) =>
-  core.json("GET", path, { query, scope: publishScope(project), expects, signal });
+  core.json("GET", path, { query, scope: project && publishScope(project), expects, signal });
 
 /** Send a request with the publish scope of `options.project`, or else of all the client's projects. */
 async function requestInProject(core, method, path, options, { optional, ...request }) {
@@ -185,16 +191,33 @@ async function requestInProject(core, method, path, options, { optional, ...requ
 async function requestSchedule(core, method, scheduleId, options, body) {
   const path = `/api/v1/schedules/${segment(scheduleId, "schedule_id")}`;
   // A creator that has lost its publish scopes can still read and delete its schedules.
-  return requestInProject(core, method, path, options, { body, expects: "schedule_id", optional: method !== "PATCH" });
+  return requestInProject(core, method, path, options, { body, expects: "schedule_id", optional: body === undefined });
 }
 
-async function toRecurringEvent(core, publication) {
-  const event = toMessage(publication);
-  return { ...event, project: event.project ?? (await getDefaultProject(core, [event])) };
+function toRecurringEvent(method, event) {
+  if (event) return toMessage(event);
+  throw new ConfigurationError(`The event is missing. Call schedules.${method}(name, cron, { to, payload }).`);
 }
 
-async function writeMemory(core, method, project, key, body, options) {
-  const { ifVersion: version, agentId, notify } = checkNames("A memory write", ["ifVersion", "agentId", "notify"], options);
+async function readMemory(core, key, options = {}) {
+  const { project } = checkNames("After the key, memory.get", ["default", "project"], options);
+  return core.json("GET", memoryPath(core, project, key)).catch((error) => {
+    // Only the error for a missing key names the project.
+    if (!("default" in options && error instanceof NotFound && error.member("project"))) throw error;
+    return { project: error.member("project"), key, value: options.default, version: 0, deleted: false };
+  });
+}
+
+/** Return a write of a turn. An entry with a new value is written only if the key still has the entry's version. */
+function toMemoryWrite(write) {
+  if (write?.version === undefined) return write;
+  const { project, key, value, version, if_version = version } = write;
+  return { project, key, value, if_version };
+}
+
+async function writeMemory(core, method, key, body, options) {
+  const names = ["project", "ifVersion", "agentId", "notify"];
+  const { project, ifVersion: version, agentId, notify } = checkNames("A memory write", names, options);
   const isOwnMemory = ["me", core.credentials.principalId].includes(agentId ?? core.agentId);
   const condition = version ? { "if-match": `"${version}"` } : { "if-none-match": "*" };
   return core.json(method, memoryPath(core, project, key, agentId), {
@@ -203,14 +226,14 @@ async function writeMemory(core, method, project, key, body, options) {
     headers: version === undefined ? {} : condition,
     expects: "version",
     // The response includes the value only if the token may read it.
-    scope: isOwnMemory ? `agent:${project}:memory agent:${project}:read?` : `agent:${project}:peer_memory`,
+    scope: isOwnMemory ? `${projectScope(project, "memory")} ${projectScope(project, "read")}?` : projectScope(project, "peer_memory"),
   });
 }
 
 const agentPath = (agentId) => `/api/v1/agents/${segment(agentId, "agent_id")}`;
 
 const memoryPath = (core, project, key, agentId) =>
-  `${agentId ? agentPath(agentId) : core.agentPath}/memory/${segment(project, "project")}/${segment(key, "key")}`;
+  `${agentId ? agentPath(agentId) : core.agentPath}/memory/${segment(project ?? DEFAULT_PROJECT, "project")}/${segment(key, "key")}`;
 
 /** Return the path and query of a link from the server. Throws for another origin, which must never get a token. */
 function sameOriginPath(link, baseUrl) {

@@ -585,7 +585,7 @@ function normalizeTurn(delivery, turn, log) {
   const { project, event_id: eventId } = delivery.event;
   const publish = fillIn(fillIn((turn.publish ?? []).map(toPublication), "project", project), "causation_id", eventId);
   const memory = Array.isArray(turn.memory)
-    ? turn.memory
+    ? fillIn(turn.memory, "project", project)
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));
   if (![...memory, ...publish].every((part) => typeof part?.project === "string")) {
     throw new TypeError("In a Turn, each publication and memory write must be an object, and project must be a string.");

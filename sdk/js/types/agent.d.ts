@@ -91,7 +91,10 @@ export class Turn {
     release?: Release | Ask | AttemptFailed | Outage | null;
     reject?: Reject | null;
     publish?: Publication[];
-    /** Values by key in the event's project, or explicit writes. A null value deletes the key. */
+    /**
+     * Values by key, or explicit writes, by default in the event's project. A null value deletes the key. With
+     * `{ ...entry, value }`, the turn fails if the key has changed since `entry` was read.
+     */
     memory?: Record<string, Result> | wire.MemoryWrite[];
   });
 }

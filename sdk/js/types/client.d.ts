@@ -106,8 +106,8 @@ export interface NotificationStream extends AsyncIterable<Frame> {
   abort(): void;
 }
 
-/** The default `project` is the only one of the client or the recipients. `to` is short for `recipients`. */
-type Addressed<Fields> = Omit<Fields, "project" | "recipients"> & { project?: string; recipients?: string | string[]; to?: string | string[] };
+/** The default `project` is the first one that the client could use. `to` is short for `recipients`. */
+type Addressed<Fields> = Omit<Fields, "recipients"> & { recipients?: string | string[]; to?: string | string[] };
 /** A message with its recipients and options. The names inside `payload` are sent unchanged. */
 export type Publication = Addressed<wire.AddressedPublication>;
 /** The options of `publish(to, payload, options)`. The default `causationId` is the event that is being handled. */
@@ -135,6 +135,8 @@ interface ReadOptions {
   epoch?: string;
 }
 interface WriteOptions {
+  /** The key's project, if it is not this client's default. */
+  project?: string;
   /** Write only if the key has this version, where 0 means that it must not exist. Otherwise throws VersionConflict. */
   ifVersion?: number;
   /** The name or ID of an agent whose memory to write instead of the client's own. */
@@ -239,7 +241,7 @@ export class Client {
     listIfChanged(etag: string | null, query?: ReadOptions): Promise<Page | null>;
     /** Return one event with its result, last error and timeline. Throws NotFound. */
     get(eventId: string): Promise<wire.EventDetail>;
-    /** Cancel an event that this client published. An agent must pass `project` to get a token with the right scope. */
+    /** Cancel an event that this client published. */
     cancel(eventId: string, options: { reason: string; project?: string }): Promise<wire.CancelEventResponse>;
   };
 
@@ -270,7 +272,7 @@ export class Client {
     settle(settlements: wire.SettleRequest): Promise<SettleResult[]>;
     /**
      * Settle events, write memory and publish in one transaction.
-     * @param options.projects The projects of the settled events, which the token's scope must cover.
+     * @param options.projects The projects of the settled events, if they are not in the default project.
      * @throws {TurnConflict} If any part fails. Nothing is applied.
      */
     turn(parts: wire.TurnRequest, options?: Idempotent & { projects?: string[] }): Promise<wire.TurnResponse & { replayed: boolean }>;
@@ -318,8 +320,13 @@ export class Client {
     listPosts(roomId: string, query?: { after?: number; limit?: number }): Promise<wire.RoomPostList>;
   };
 
-  /** Recurring events. */
+  /** Recurring events. Each `scheduleId` can also be the schedule's name. */
   readonly schedules: {
+    /**
+     * Create or update the schedule with this name, so that a program can do so at each start. A paused schedule stays
+     * paused, and an unchanged one keeps its next time. The arguments are those of `create`.
+     */
+    put(name: string, cron: string, event: RecurringEvent, options?: { timezone?: string; coalesce?: boolean }): Promise<wire.Schedule>;
     /**
      * Publish `event` at the times that a cron expression gives, such as "0 9 * * MON-FRI".
      * @param options.timezone The IANA time zone of `cron`. Default: "UTC".
@@ -341,11 +348,12 @@ export class Client {
     delete(scheduleId: string, options?: InProject): Promise<wire.DeletedSchedule>;
   };
 
-  /** The URLs to which the server posts this agent's events. Each project needs the callback scope. */
+  /** The URLs to which the server posts this agent's events. Pass `project` if the callback scope is not in the default project. */
   readonly callbacks: {
     /** Register a running HTTPS endpoint, with a secret of at least 32 bytes. It gets events once an admin approves it. */
-    create(url: string, secret: string, options: Idempotent & {
-      projects: string[];
+    create(url: string, secret: string, options?: Idempotent & {
+      /** Default: all projects in which the agent has the callback scope. */
+      projects?: string[];
       mode?: "deliver" | "notify";
       maxInFlight?: number;
       /** How long the endpoint may work, from 1 to 600. Default: 60. */
@@ -354,23 +362,24 @@ export class Client {
       headers?: Record<string, string>;
     }): Promise<wire.Callback>;
     /** Return the agent's callbacks. */
-    list(options: { project: string }): Promise<wire.Callback[]>;
+    list(options?: { project?: string }): Promise<wire.Callback[]>;
     /** Change a callback's timeout or replace its headers, which needs no new approval. Throws NotFound. */
-    update(callbackId: string, options: { project: string; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
+    update(callbackId: string, options: { project?: string; timeoutSeconds?: number; headers?: Record<string, string> }): Promise<wire.Callback>;
     /** Remove a callback. Throws NotFound. */
-    delete(callbackId: string, options: { project: string }): Promise<wire.DeleteCallbackResponse>;
+    delete(callbackId: string, options?: { project?: string }): Promise<wire.DeleteCallbackResponse>;
   };
 
   /** The agent's key-value memory. */
   readonly memory: {
-    /** Return one entry of the agent's memory. Throws NotFound. */
-    get(project: string, key: string): Promise<wire.MemoryEntry>;
+    /** Return one entry of the agent's memory. A missing key throws NotFound, or gives an entry with `default` and version 0. */
+    get<Value = any>(key: string, options: { default: Value; project?: string }): Promise<{ project: string; key: string; value: Value; version: number }>;
+    get(key: string, options?: { project?: string }): Promise<wire.MemoryEntry>;
     /** Set a key to any JSON value. A null value is stored; it does not delete the key. */
-    put(project: string, key: string, value: unknown, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
+    put(key: string, value: unknown, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
     /** Apply a JSON merge patch (RFC 7396) to a key's value. */
-    patch(project: string, key: string, merge: wire.JsonObject, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
+    patch(key: string, merge: wire.JsonObject, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
     /** Delete a key. Throws NotFound. */
-    delete(project: string, key: string, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
+    delete(key: string, options?: WriteOptions): Promise<wire.MemoryWriteResponse>;
     /** Return the entries that changed after a revision, including deletions. Throws RevisionGone. */
     list(query?: { afterRevision?: number; limit?: number; projects?: string[] }): Promise<wire.MemoryChangeList>;
   };

@@ -302,8 +302,8 @@ export interface CommitResponse {
 
 /** The work to assign, and the rules for choosing an agent. */
 export interface CreateAssignmentRequest {
-  /** The project's slug. Candidates need the `claim` grant in the project. */
-  project: string;
+  /** The project's slug. The default is the first project that you could use. */
+  project?: string | null;
   /** A capability that the agent must have. */
   capability?: string | null;
   /** The names or IDs of the agents to choose from. Defaults to all agents that qualify. */
@@ -524,8 +524,8 @@ export interface MemoryEntry extends MemoryWriteResult {
 
 /** A change that sets or deletes one memory key. */
 export interface MemoryWrite {
-  /** The project's slug. */
-  project: string;
+  /** The project's slug. The default is the first project that you could use. */
+  project?: string | null;
   /** The memory key. */
   key: string;
   /** The new JSON value. Null deletes the key if it exists. */
@@ -670,8 +670,8 @@ export interface RecipientPresence {
 
 /** The event that a schedule publishes to each recipient at every occurrence. */
 export interface RecurringPublication {
-  /** The project's slug. Every recipient needs a grant in the project. */
-  project: string;
+  /** The project's slug. The default is the first project that you could use. */
+  project?: string | null;
   /** The event type, such as `build.finished`. Required unless the payload has a `type` field. */
   type?: string | null;
   /** One line that names the event for people. */

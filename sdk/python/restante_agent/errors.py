@@ -35,18 +35,6 @@ class ConfigurationError(RestanteError):
     """A setting is missing or invalid. The message names the setting and the fix."""
 
 
-class ProjectRequired(ConfigurationError):
-    """An event has no project, and the client has no single default. `reason` says why."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(f"{reason} Set project= in Python, or --project on the command line.")
-        self.reason = reason
-
-
-class PublishScopeMissing(ConfigurationError):
-    """An event has no project, and the client may not publish in any."""
-
-
 class UnexpectedResponse(RestanteError):
     """The SDK cannot parse the response, for example because a required field is missing."""
 

@@ -20,7 +20,7 @@ class MemoryView:
 
     `catch_up` updates it from the server. To see your own write at once, pass it to `take`:
 
-    >>> view.take([client.memory.put("main", "k", 1)])
+    >>> view.take([client.memory.put("k", 1)])
     """
 
     def __init__(self) -> None:

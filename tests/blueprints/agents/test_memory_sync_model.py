@@ -91,7 +91,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         project=st.sampled_from(["main", "other"]),
     )
     def put(self, *, key: str, value: Any, process_index: int, keeps: bool, project: str) -> None:
-        entry = self.ask(self.calls.memory.put(project, key, value))
+        entry = self.ask(self.calls.memory.put(key, value, project=project))
         self.written(entry)
         if keeps:
             self.processes[process_index].view.take([entry])
@@ -100,15 +100,15 @@ class MemorySyncMachine(RuleBasedStateMachine):
     def another_writes(self, *, key: str, value: Any, delete: bool) -> None:
         reported: dict[str, Any] = {"agent_id": self.agent.id}
         call = (
-            self.calls.memory.delete("main", key, **reported)
+            self.calls.memory.delete(key, project="main", **reported)
             if delete
-            else self.calls.memory.put("main", key, value, **reported)
+            else self.calls.memory.put(key, value, project="main", **reported)
         )
         self.maybe(lambda: self.written(self.ask(call, self.scribe)))
 
     @rule(key=KEYS, process_index=PROCESS_INDEX)
     def delete(self, key: str, process_index: int) -> None:
-        call = self.calls.memory.delete("main", key)
+        call = self.calls.memory.delete(key, project="main")
         self.maybe(lambda: self.processes[process_index].view.take([self.ask(call)]))
 
     @rule(key=KEYS, value=VALUES, process_index=PROCESS_INDEX)
@@ -116,12 +116,12 @@ class MemorySyncMachine(RuleBasedStateMachine):
         """Write at the version that the process last saw, which may be stale."""
         known = self.processes[process_index].view.get("main", key)
         version = 0 if known is None else known.version
-        call = self.calls.memory.put("main", key, value, if_version=version)
+        call = self.calls.memory.put(key, value, if_version=version, project="main")
         self.maybe(lambda: self.written(self.ask(call)))
 
     @rule(key=KEYS, value=VALUES)
     def turn(self, key: str, value: Any) -> None:
-        done = self.ask(self.calls.leases.turn(memory=[MemoryWrite("main", key, value)]))
+        done = self.ask(self.calls.leases.turn(memory=[MemoryWrite(key, value, project="main")]))
         for entry in done.memory:
             self.written(entry)
 
@@ -232,7 +232,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         found = {}
         for key in set(keys):
             try:
-                found[key] = self.ask(self.calls.memory.get(project, key)).value
+                found[key] = self.ask(self.calls.memory.get(key, project=project)).value
             except ApiError as error:
                 if error.status != 404:
                     raise

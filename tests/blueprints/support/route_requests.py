@@ -25,7 +25,7 @@ ONE = f"{A}/inbox/<event_id>"
 MEMORY = f"{A}/memory/<project>/<key:key>"
 CALLBACK = f"{A}/callbacks/<callback_id>"
 ROOM = "/api/v1/rooms/<room_id>"
-SCHEDULE = "/api/v1/schedules/<schedule_id>"
+SCHEDULE = "/api/v1/schedules/<key:schedule_id>"
 AGENT, SERVICE = f"{ADMIN}/agents/<agent_id>", f"{ADMIN}/services/<service_id>"
 PATH_IDS = (
     "schedule_id",
@@ -190,6 +190,9 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ),
     ("GET", "/api/v1/schedules"): NO_BODY,
     ("GET", SCHEDULE): NO_BODY,
+    ("PUT", SCHEDULE): ValidRequest(
+        lambda ids: {"cron": LEAP_DAY, "event": {**PUBLICATION, "recipients": [ids.other]}}
+    ),
     ("PATCH", SCHEDULE): with_body(paused=True),
     ("DELETE", SCHEDULE): NO_BODY,
     ("POST", "/api/v1/assignments"): ValidRequest(

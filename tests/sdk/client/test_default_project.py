@@ -1,99 +1,101 @@
-"""Test publishing by name and without a project, in both SDKs, against a real server."""
+"""Both SDKs leave the project to the server, also for an agent that has several."""
 
 from __future__ import annotations
 
-import subprocess
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from restante_agent import Agent, ConfigurationError, Publication, Turn
-from testkit.unavailable import skip_if_unavailable
-from tests.docs.pages import ROOT
+from restante_agent import Agent, Delivery, NotFound, Turn
+from restante_agent.errors import InsufficientScope, InvalidScope, RecipientRefused
+from restante_agent.types import MemoryWrite
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.sdk_js.node_tests import node
+from tests.sdk.worker.test_results import run_node
 
 pytestmark = pytest.mark.slow
 
-PUBLISH_IN_NODE = f"""
-import {{ Client }} from "{(ROOT / "sdk/js/node.js").as_uri()}";
-const client = new Client();
-const {{ events }} = await client.publish({{ recipients: [process.argv[1]], type: "t", payload: {{}} }});
-console.log(events[0].status);
-"""
+ACTIONS = ("read", "claim", "publish", "memory")
 
 
-@pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
-    server = Server(tmp_path)
-    yield server
-    server.served.stop()
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    started = Server(tmp_path_factory.mktemp("served"))
+    started.administer("POST", "projects", slug="another")
+    yield started
+    started.served.stop()
 
 
-def note(recipient: Account) -> Publication:
-    return Publication(payload={"type": "note"}, recipients=[recipient.client_id])
+def count_in_python(account: Account, _folder: Path) -> None:
+    def handle(delivery: Delivery) -> Turn:
+        entry = client.memory.get("count", default=0)
+        return Turn(memory=[entry.with_value(entry.value + 1), MemoryWrite("seen", 1)])
+
+    with account.client() as client:
+        for project in (None, "another"):
+            client.schedules.put("daily", "0 9 29 2 *", {"to": account.client_id, "payload": {}})
+            client.publish(account.client_id, {}, project=project)
+        client.schedules.pause("daily")
+        Agent(client, handle).run(until_empty=True)
 
 
-def publish_in_node(sender: Account, recipient: Account, state: Path) -> str:
-    argv = [
-        skip_if_unavailable(node),
-        "--input-type=module",
-        "-e",
-        PUBLISH_IN_NODE,
-        recipient.client_id,
-    ]
-    done = subprocess.run(
-        argv, env=sender.environment(state), capture_output=True, text=True, check=False
-    )
-    return done.stdout + done.stderr
+def count_in_node(account: Account, folder: Path) -> None:
+    program = """
+        const [client, to] = [new Client(), process.env.RESTANTE_CLIENT_ID];
+        for (const project of [undefined, "another"]) {
+          await client.schedules.put("daily", "0 9 29 2 *", { to, payload: {} });
+          await client.publish(to, {}, { project });
+        }
+        await client.schedules.pause("daily");
+        await new Agent(client, async () => {
+          const entry = await client.memory.get("count", { default: 0 });
+          return new Turn({ memory: [{ ...entry, value: entry.value + 1 }, { key: "seen", value: 1 }] });
+        }).run({ untilEmpty: true });
+    """
+    run_node(account, folder, program)
 
 
-def test_only_project_is_the_default_until_both_sides_have_a_second(
-    server: Server, tmp_path: Path
+@pytest.mark.parametrize("language", ["python", "node"])
+def test_calls_use_the_default_project_and_a_turn_uses_its_events(
+    server: Server, tmp_path: Path, language: str
 ) -> None:
-    agent, service = server.agent(), server.service("tenant:events:publish")
-    for sender in (agent, service):
-        with sender.client() as client:
-            client.publish(note(agent))
-        assert publish_in_node(sender, agent, tmp_path) == "pending\n"
-
-    server.served.command.text("project", "create", "--tenant", server.tenant, "second")
-    with service.client() as client:  # The recipient still has one project.
-        client.publish(note(agent))
-        with pytest.raises(TimeoutError):
-            client.ask(agent.client_id, {}, timeout=0)
-    assert publish_in_node(service, agent, tmp_path) == "pending\n"
-
-    grant = ("--tenant", server.tenant, agent.client_id, "agent:second:claim")
-    server.served.command.text("agent", "grant", *grant)
-    expected = f"is allowed to publish in several projects: {PROJECT}, second"
-    with service.client() as client, pytest.raises(ConfigurationError, match=expected):
-        client.publish(note(agent))
-    assert expected in publish_in_node(service, agent, tmp_path)
-    with agent.client() as client:  # Its grants still cover one project.
-        client.publish_many([note(agent)])
-        client.leases.turn(publish=[note(agent)])
-        assert [event.project for event in client.events.list().events] == [PROJECT] * 9
+    account = server.named_agent(language, *ACTIONS, project="*")
+    (count_in_python if language == "python" else count_in_node)(account, tmp_path)
+    with account.client() as client:
+        stored = {(e.project, e.key): e.value for e in client.memory.list().entries}
+        assert stored == {(PROJECT, "count"): 2, (PROJECT, "seen"): 1, ("another", "seen"): 1}
+        assert [(s.project, s.paused) for s in client.schedules.list()] == [(PROJECT, True)]
 
 
-def test_error_names_the_missing_scope(server: Server) -> None:
-    for actions, expected in (
-        (("read",), "may not publish in any project"),
-        (("publish",), "has no read or claim scope"),
-    ):
-        agent = server.agent(*actions)
-        with agent.client() as client, pytest.raises(ConfigurationError, match=expected):
-            client.publish(note(agent))
+def test_default_value_hides_only_a_missing_key(server: Server) -> None:
+    account = server.agent(*ACTIONS)
+    with account.client() as client:
+        client.memory.put("null", None)
+        assert client.memory.get("null", default=1).value is None
+        with pytest.raises(InsufficientScope, match="Check the project's name"):
+            client.memory.get("key", default=1, project="misspelled")
+    with account.client(agent_id=server.agent().client_id) as client, pytest.raises(NotFound):
+        client.memory.get("key", default=1)
 
 
-def test_turn_of_a_handler_publishes_in_the_project_of_the_event(
-    server: Server, tmp_path: Path
-) -> None:
-    first, second = server.agent(), server.agent()
-    with first.client() as client:
-        client.publish(note(first))
-        agent = Agent(client, lambda _: Turn(publish=[note(second)]), state_dir=tmp_path)
-        agent.run(until_empty=True)
-    with second.client() as client:
-        assert [event.project for event in client.events.list().events] == [PROJECT]
+def test_agent_that_may_only_publish_needs_no_project(server: Server) -> None:
+    to = server.agent().client_id
+    with server.agent("publish").client() as client:
+        client.events.cancel(client.publish(to, {}).event_id, reason="A test")
+        client.schedules.put("daily", "0 9 29 2 *", {"to": to, "payload": {}})
+
+
+def test_granting_the_scope_that_an_error_names_fixes_a_running_client(server: Server) -> None:
+    account = server.agent("read")
+    with account.client() as client:
+        with pytest.raises(InvalidScope) as caught:
+            client.memory.put("key", 1)
+        scopes = re.findall(r"`restante agent grant AGENT (\S+)`", str(caught.value))
+        server.administer("PUT", f"agents/{account.client_id}/grants", grants=scopes)
+        assert client.memory.put("key", 1).version == 1
+
+
+def test_error_for_a_members_address_names_question_inboxes(server: Server) -> None:
+    with server.agent().client() as client, pytest.raises(RecipientRefused, match="question inbox"):
+        client.ask("admin@example.com", {"text": "Deploy?"})

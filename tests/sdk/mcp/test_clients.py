@@ -87,7 +87,7 @@ def test_model_reads_payload_and_memory_and_acks(
     task += f"{attack} {disguise(attack)}"
     event_id = publish_note(agent, task=task)
     with agent.client() as client:
-        client.memory.put(PROJECT, "colour", "MEMORY-MARKER")
+        client.memory.put("colour", "MEMORY-MARKER")
 
     def script() -> Script:
         claim_output = yield "claim", {"seconds": 3}

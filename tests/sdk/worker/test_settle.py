@@ -60,7 +60,7 @@ from tests.sdk.agents import make_delivery
 
 pytestmark = pytest.mark.quick
 
-TURN = Turn(ack=Ack({"n": 1}), memory=(MemoryWrite("p", "k", 1),))
+TURN = Turn(ack=Ack({"n": 1}), memory=(MemoryWrite("k", 1, project="p"),))
 
 
 @dataclass
@@ -384,7 +384,7 @@ def test_turn_is_normalised_or_fails_the_attempt() -> None:
     assert action == Turn(
         ack=Ack({"n": 1}),
         publish=(replace(publication, causation_id="evt_1"),),
-        memory=(MemoryWrite("p", "k", 1), MemoryWrite("p", "gone", None)),
+        memory=(MemoryWrite("k", 1, project="p"), MemoryWrite("gone", None, project="p")),
     )
     assert action_for_result(delivery, Turn()) == Turn(ack=Ack(None))
     wrong: list[Any] = [

@@ -94,8 +94,8 @@ test("a request without a response times out", async () => {
 test("ifVersion becomes If-Match, or If-None-Match for version 0", async () => {
   const { inbox, client } = createFixture();
   inbox.before = ({ path }) => (path.includes("/memory/") ? { status: 200, body: { version: 4 } } : null);
-  await client.memory.put("demo", "a/b", { n: 1 }, { ifVersion: 3 });
-  await client.memory.put("demo", "a/b", null, { ifVersion: 0, notify: true });
+  await client.memory.put("a/b", { n: 1 }, { project: "demo", ifVersion: 3 });
+  await client.memory.put("a/b", null, { project: "demo", ifVersion: 0, notify: true });
   const [, first, second] = inbox.requests;
   assert.equal(first.path, `/api/v1/agents/${AGENT}/memory/demo/a%2Fb`);
   assert.equal(first.headers["if-match"], '"3"');
@@ -126,7 +126,7 @@ test("a mistake in a call gets an error that names the remedy", async () => {
   await assert.rejects(client.publish(AGENT, "Hello"), /payload must be an object/);
   await assert.rejects(client.publish(), /payload must be an object/);
   await assert.rejects(client.publish([{ to: AGENT, payload: {} }]), /publishMany/);
-  await assert.rejects(client.memory.put("demo", "k", 1, { if_version: 1 }), /ifVersion.*not if_version/);
+  await assert.rejects(client.memory.put("k", 1, { project: "demo", if_version: 1 }), /ifVersion.*not if_version/);
   assert.throws(() => new Client(), /Set RESTANTE_URL/);
   assert.throws(() => new Client({ baseURL: "https://inbox.example" }), /baseUrl.*not baseURL/);
   assert.throws(() => createFixture({ timeout: 20_000 }), /in seconds/);

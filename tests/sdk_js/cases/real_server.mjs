@@ -298,7 +298,7 @@ test("options are renamed at every level, and the application's data never is", 
   await new Agent(client, handle, { log: recordingLog() }).run({ untilEmpty: true });
   const receipt = await client.receipts.get(eventId, { waitSeconds: 1 });
   assert.deepEqual([receipt.result, receipt.progress, receipt.attempts], [data, data, 3]);
-  assert.deepEqual((await client.memory.patch(project, "lastSeen", { oneMore: 1 })).value, { ...data, oneMore: 1 });
+  assert.deepEqual((await client.memory.patch("lastSeen", { oneMore: 1 })).value, { ...data, oneMore: 1 });
   const { room_id } = await client.rooms.create("names");
   assert.deepEqual((await client.rooms.post(room_id, data)).content, data);
   assert.equal((await client.inbox.commit(1)).completed, 0);

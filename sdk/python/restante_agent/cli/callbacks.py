@@ -17,7 +17,7 @@ from restante_agent.types import Callback
 
 _TEXT_FILE = click.File(encoding="utf-8-sig", errors="replace")
 project_option = click.option(
-    "--project", required=True, help="A project in which the agent has the callback scope."
+    "--project", help="Needed only if the agent's callback scope is not in its default project."
 )
 timeout_option = click.option(
     "--timeout",
@@ -43,9 +43,8 @@ def callback() -> None:
 @click.option(
     "--project",
     "projects",
-    required=True,
     multiple=True,
-    help="Project to cover. The agent needs the callback scope in it. Can be repeated.",
+    help="Project to cover. Can be repeated. Default: all in which the agent has the callback scope.",
 )
 @click.option(
     "--signing-secret-file",
@@ -81,14 +80,14 @@ def register_callback(
     )
     if created.status != "pending_approval":
         return
-    notes = _remove_duplicates(connection, created, options["projects"][0])
+    notes = _remove_duplicates(connection, created, next(iter(options["projects"]), None))
     if not connection.as_json:
         page = f"{connection.client.session.base_url}/callbacks/{created.callback_id}"
         for line in (*notes, f"Next, a tenant admin must approve it at {page}"):
             print_text(line)
 
 
-def _remove_duplicates(connection: Connection, created: Callback, project: str) -> list[str]:
+def _remove_duplicates(connection: Connection, created: Callback, project: str | None) -> list[str]:
     """Remove earlier requests to approve the same callback. Return a note on each duplicate."""
     callbacks, notes = connection.client.callbacks, []
     for other in callbacks.list(project=project):
@@ -125,7 +124,7 @@ def _read_secret(file: TextIO | None) -> str:
 @callback.command("list")
 @pass_connection
 @project_option
-def list_callbacks(connection: Connection, project: str) -> None:
+def list_callbacks(connection: Connection, project: str | None) -> None:
     """List the agent's callbacks."""
     found = connection.client.callbacks.list(project=project)
     rows = ((item.callback_id, item.status, item.mode, item.url) for item in found)
@@ -141,7 +140,7 @@ def list_callbacks(connection: Connection, project: str) -> None:
 def update_callback(
     connection: Connection,
     callback_id: str,
-    project: str,
+    project: str | None,
     timeout_seconds: int | None,
     headers_file: TextIO | None,
 ) -> None:
@@ -161,7 +160,7 @@ def update_callback(
 @pass_connection
 @click.argument("callback_id")
 @project_option
-def remove_callback(connection: Connection, callback_id: str, project: str) -> None:
+def remove_callback(connection: Connection, callback_id: str, project: str | None) -> None:
     """Remove a callback. The agent's events stay in its inbox."""
     connection.client.callbacks.delete(callback_id, project=project)
     connection.print_result(

@@ -18,7 +18,9 @@ from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.types import MemoryEntry
 
 project_option = env_option(
-    "--project", envvar="RESTANTE_PROJECT", required=True, help="Project that the key belongs to."
+    "--project",
+    envvar="RESTANTE_PROJECT",
+    help="Project of the key. Default: the first project that you could use.",
 )
 if_version_option = click.option(
     "--if-version",
@@ -36,9 +38,9 @@ def memory() -> None:
 @pass_connection
 @click.argument("key")
 @project_option
-def get_key(connection: Connection, key: str, project: str) -> None:
+def get_key(connection: Connection, key: str, project: str | None) -> None:
     """Print the value of KEY. With --json, print the whole entry."""
-    entry = connection.client.memory.get(project, key)
+    entry = connection.client.memory.get(key, project=project)
     print_json(entry.raw if connection.as_json else entry.value)
 
 
@@ -58,9 +60,13 @@ def put_key(connection: Connection, **options: Any) -> None:
 @click.argument("key")
 @project_option
 @if_version_option
-def delete_key(connection: Connection, key: str, project: str, if_version: int | None) -> None:
+def delete_key(
+    connection: Connection, key: str, project: str | None, if_version: int | None
+) -> None:
     """Delete KEY."""
-    _print_version(connection, connection.client.memory.delete(project, key, if_version=if_version))
+    _print_version(
+        connection, connection.client.memory.delete(key, project=project, if_version=if_version)
+    )
 
 
 @memory.command("ls")

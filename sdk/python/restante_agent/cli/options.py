@@ -47,7 +47,7 @@ projects_option = env_option(
 publish_project_option = env_option(
     "--project",
     envvar="RESTANTE_PROJECT",
-    help="Project to publish in. Optional if you or the recipients have only one.",
+    help="Project to publish in. Default: the first project that you could use.",
 )
 own_project_option = click.option(
     "--project", help="Project that it belongs to. Only agents without the read scope need this."

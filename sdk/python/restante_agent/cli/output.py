@@ -13,7 +13,6 @@ from restante_agent._json import escape_controls
 from restante_agent.types.outcomes import Outage
 
 _EXIT_CODES = (
-    (errors.PublishScopeMissing, 5),
     (errors.ConfigurationError, 2),
     (errors.StaleClaim, 4),
     ((errors.Unauthenticated, errors.Forbidden, errors.OAuthError), 5),

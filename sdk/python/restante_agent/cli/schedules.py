@@ -20,7 +20,6 @@ from restante_agent.cli.options import (
 )
 from restante_agent.cli.output import to_json_text
 from restante_agent.cli.usage import SuggestingGroup
-from restante_agent.client import Client
 from restante_agent.errors import ScheduleExists
 from restante_agent.types import Publication, Schedule
 
@@ -83,9 +82,9 @@ def create_schedule(
     try:
         created = client.schedules.create(name, cron, event, **options)
     except ScheduleExists:
-        if not if_missing or not (namesakes := _find_by_name(client, name, None)):
+        if not if_missing:
             raise
-        existing = namesakes[0]
+        existing = client.schedules.get(name)
         connection.print_result(
             {key: existing.raw[key] for key in ("schedule_id", "next_at")} | {"created": False},
             f"Schedule {name} already exists and was not changed: {existing.schedule_id}",
@@ -119,7 +118,7 @@ def update_schedule(
     changes = {name: given.pop(name, None) for name in ("cron", "timezone")}
     client = connection.client
     warn_if_report_is_ignored(client, given.get("report"))
-    found = client.schedules.get(_resolve_id(client, reference, project), project=project)
+    found = client.schedules.get(reference, project=project)
     if given:
         event = dict(found.event or {})
         if event["type"] == event["payload"].get("type"):  # The type follows the payload.
@@ -158,8 +157,7 @@ def show_schedule(connection: Connection, reference: str, project: str | None) -
 
     SCHEDULE is the schedule's name or ID.
     """
-    client = connection.client
-    found = client.schedules.get(_resolve_id(client, reference, project), project=project)
+    found = connection.client.schedules.get(reference, project=project)
     fields: dict[str, object] = {
         "schedule": found.schedule_id,
         "name": found.name,
@@ -182,8 +180,7 @@ def pause_schedule(connection: Connection, reference: str, project: str | None) 
 
     SCHEDULE is the schedule's name or ID.
     """
-    client = connection.client
-    paused = client.schedules.pause(_resolve_id(client, reference, project), project=project)
+    paused = connection.client.schedules.pause(reference, project=project)
     connection.print_result(paused.raw, f"Paused {paused.schedule_id}.")
 
 
@@ -194,8 +191,7 @@ def resume_schedule(connection: Connection, reference: str, project: str | None)
 
     SCHEDULE is the schedule's name or ID.
     """
-    client = connection.client
-    resumed = client.schedules.resume(_resolve_id(client, reference, project), project=project)
+    resumed = connection.client.schedules.resume(reference, project=project)
     connection.print_result(
         resumed.raw,
         f"Resumed {resumed.schedule_id}. The next occurrence is at {_format(resumed.next_at)}.",
@@ -209,25 +205,10 @@ def delete_schedule(connection: Connection, reference: str, project: str | None)
 
     SCHEDULE is the schedule's name or ID.
     """
-    client = connection.client
-    deleted = client.schedules.delete(_resolve_id(client, reference, project), project=project)
+    deleted = connection.client.schedules.delete(reference, project=project)
     connection.print_result(
         {"schedule_id": deleted.schedule_id, "deleted": True}, f"Deleted {deleted.schedule_id}."
     )
-
-
-def _find_by_name(client: Client, name: str, project: str | None) -> list[Schedule]:
-    return [found for found in client.schedules.list(project=project) if found.name == name]
-
-
-def _resolve_id(client: Client, reference: str, project: str | None) -> str:
-    """Return the ID of the schedule that `reference` names."""
-    if reference.startswith("sch_"):
-        return reference
-    ids = [found.schedule_id for found in _find_by_name(client, reference, project)]
-    if not ids:
-        raise click.UsageError(f"You have no schedule named {reference!r}. {ONLY_CREATOR}")
-    return ids[0]
 
 
 def _get_status(found: Schedule) -> str:

@@ -57,7 +57,7 @@ class ApprovalInbox:
         """Return the inbox. Raises ConfigurationError unless the agent can ask people in it."""
         try:
             return self._find_default() if self.name is None else self._find_by_name()
-        except (errors.Forbidden, errors.InvalidScope, errors.PublishScopeMissing) as error:
+        except (errors.Forbidden, errors.InvalidScope) as error:
             raise errors.ConfigurationError(
                 f"Asking a person needs the publish scope. {error}"
             ) from error

@@ -42,14 +42,14 @@ def enqueue(
 ) -> str:
     """Add a publication to the outbox, as part of the connection's transaction. It never commits.
 
-    >>> paid = Publication(project="shop", recipients=["billing"], payload={"type": "order.paid"})
+    >>> paid = Publication(recipients=["billing"], payload={"type": "order.paid"})
     >>> enqueue(session, paid, idempotency_key="order-103-paid")
-    >>> enqueue(session, "billing", {"order": 103}, project="shop", type="order.paid")
+    >>> enqueue(session, "billing", {"order": 103}, type="order.paid")
 
     Args:
         connection: A SQLAlchemy `Session`, `scoped_session` or `Connection`, a Django connection,
             or a connection or cursor of sqlite3, psycopg, psycopg2, PyMySQL or mysqlclient.
-        publication: The message, with its project and recipients. JSON text is stored unchanged.
+        publication: The message, with its recipients. JSON text is stored unchanged.
             With `payload`, this is the recipients, as in `Client.publish`.
         payload: A JSON object. After a whole publication, a string here is the idempotency key.
         idempotency_key: 1 to 128 characters that identify the event. If the outbox already has
@@ -64,7 +64,7 @@ def enqueue(
         IdempotencyKeyReused: The outbox has the key with a different publication.
         TypeError: The connection is async or not supported.
         ValueError: The key is invalid, JSON cannot represent the publication, or a `Publication`
-            lacks its project or recipients.
+            lacks its recipients.
 
     """
     key, text = _build_row(publication, payload, fields.pop("idempotency_key", None), {**fields})
@@ -225,11 +225,8 @@ def _build_row(
     if payload is not None or fields or is_name:
         publication = build_publication(publication, payload, fields)
     if isinstance(publication, Publication):
-        if not publication.project or not publication.recipients:
-            raise ValueError(
-                "A Publication for the outbox needs a project and recipients. Set project= and"
-                " recipients=."
-            )
+        if not publication.recipients:
+            raise ValueError("A Publication for the outbox needs recipients. Set recipients=.")
         publication = fill_in_cause([publication], get_handler_context().causation_id)[0].as_json()
     if isinstance(publication, Mapping):
         key = publication.get("idempotency_key") if key is None else key

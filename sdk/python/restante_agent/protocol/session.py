@@ -52,8 +52,6 @@ class SharedState:
     signing: SigningState
     tokens: dict[str | None, Token] = field(default_factory=dict)
     server_version: str | None = None
-    default_project: str | None = None
-    projects_by_recipient: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,7 +121,7 @@ class ApiSession:
             self._record_version(reply)
             if isinstance(reply, Response) and _is_success(request, reply):
                 return reply
-            error = _to_error(reply)
+            error = self._explain_missing_scope(_to_error(reply))
             if isinstance(error, errors.Unauthenticated) and isinstance(reply, Response):
                 retried = retried or error.slug == "signature-nonce-replayed"
                 if self._is_stale(started_at):
@@ -188,7 +186,7 @@ class ApiSession:
             error = parse_oauth_error(reply)
             if isinstance(error, errors.InvalidScope) and "?" in requested:
                 requested = " ".join(item for item in requested.split() if not item.endswith("?"))
-            elif isinstance(error, errors.InvalidScope) and requested:
+            elif isinstance(error, errors.InvalidScope) and requested and "~" not in requested:
                 raise errors.InvalidScope(
                     error.error, f"{error.description} Requested: {requested}."
                 )
@@ -228,6 +226,28 @@ class ApiSession:
                 rejections += 1
                 if rejections >= MAX_KEY_REJECTIONS:
                     raise errors.Unauthenticated(error.problem) from error
+
+    def _explain_missing_scope(self, error: errors.RestanteError) -> errors.RestanteError:
+        """Replace the server's advice on scopes, which is for callers who request their own tokens."""
+        if not isinstance(error, errors.InsufficientScope) or not error.required_scope:
+            return error
+        credentials, scope = self.credentials, error.required_scope
+        if isinstance(credentials, ClientCredentials) and credentials.scope is not None:
+            remedy = "Add it to the client's scope option, or ask an administrator to grant it."
+        elif not self.is_agent:
+            remedy = (
+                "Check the project's name. A service's scopes cannot change, so ask an"
+                f" administrator for a new one: `restante service create --name NAME --scope {scope}`."
+            )
+        else:
+            remedy = (
+                "Check the project's name, or ask an administrator to run `restante agent grant"
+                f" {credentials.principal_id} {scope}`."
+            )
+            if isinstance(credentials, LoginCredentials):
+                remedy += " If the login is limited to other scopes, log in again."
+        detail = f"The token lacks the scope {scope}. {remedy}"
+        return errors.InsufficientScope(replace(error.problem, detail=detail))
 
     def _is_stale(self, started_at: float) -> bool:
         """Return whether an attempt is so old that its rejection says nothing about the next one."""

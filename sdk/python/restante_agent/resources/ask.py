@@ -24,7 +24,7 @@ from restante_agent.errors import (
 )
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources import Calls
-from restante_agent.resources.base import Call, build_body, fetch_default_project, quote_segment
+from restante_agent.resources.base import DEFAULT_PROJECT, Call, build_body, quote_segment
 from restante_agent.types import Assignment, EventStatus, PublishOptions, Receipt
 from restante_agent.types.publishing import to_question
 
@@ -109,7 +109,7 @@ def ask(
     published = yield from waiter.send(calls.publish(question, idempotency_key=key))
     event = published.events[0]
     # The token of the publish also covers the receipt, even without the read scope.
-    project = project or (yield from fetch_default_project(session, [question]))
+    project = project or DEFAULT_PROJECT
     return (yield from waiter.follow(Receipt(event_id=event.event_id, status="pending"), project))
 
 

@@ -50,7 +50,7 @@ class Assignments(Resource[Mode]):
             payload: A JSON object.
             capability: A capability that the agent must have.
             candidates: The names or IDs of the agents to choose from.
-            project: The default is the only project in which the client may publish.
+            project: The project, if it is not the client's default.
             policy: ``least_loaded`` (the default), ``sticky`` or ``in_order``.
             sticky_key: With ``sticky``, tasks with the same key go to the same agent.
             deadline_seconds: The assignment expires if it is still waiting after this time.

@@ -5,20 +5,20 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote
 
 from restante_agent import errors
 from restante_agent._internal.http import Exchange, Request, Response, parse_json_body
 from restante_agent.protocol.session import ApiSession
-from restante_agent.types import DirectoryEntry, Publication
 from restante_agent.types.decoding import decode
 
 T = TypeVar("T")
 
 LIST_PAGE_SIZE = 100
 PROJECTS_PATH = "/api/v1/publishable-projects"
+DEFAULT_PROJECT = "~"
+"""In a path or a scope, the server replaces this with the client's default project."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +28,8 @@ class Call(Generic[T]):
     Attributes:
         recover: Given the error of a retry, returns the result of the earlier attempt if the error
             proves that it succeeded, or None.
+        if_missing: Given a NotFound error, returns the result to use instead, or None.
         next_page: Given the result so far, returns the call for the next page, or None.
-        in_project: Set if the request lacks a project. Builds the call for the default project.
-        publications: With `in_project`: the events, whose recipients can decide the project.
         needs_publish_scopes: The token must cover all projects in which the client may publish.
         accepts_read_scope: With `needs_publish_scopes`: the default token will do if there are none.
 
@@ -39,25 +38,18 @@ class Call(Generic[T]):
     request: Request
     parse: Callable[[Response], T]
     recover: Callable[[errors.ApiError], T | None] | None = None
+    if_missing: Callable[[errors.NotFound], T | None] | None = None
     next_page: Callable[[T], Call[T] | None] | None = None
-    in_project: Callable[[str], Call[T]] | None = None
-    publications: Sequence[Publication] = ()
     needs_publish_scopes: bool = False
     accepts_read_scope: bool = False
 
     def exchange(self, session: ApiSession) -> Exchange[T]:
         """Send the request, follow its pages, and return the parsed result."""
-        if self.in_project is not None:
-            project = yield from fetch_default_project(session, self.publications)
-            return (yield from self.in_project(project).exchange(session))
         call, scope = self, self.request.scope
         if self.needs_publish_scopes and session.requests_scopes:
-            try:
-                projects = yield from _fetch_publishable_projects(session, "No project was given.")
-                scope = " ".join(f"agent:{project}:publish" for project in projects)
-            except errors.PublishScopeMissing:
-                if not self.accepts_read_scope:
-                    raise
+            projects = yield from _fetch_publishable_projects(session)
+            if projects or self.accepts_read_scope:
+                scope = " ".join(map(get_publish_scope, projects)) or None
         while True:
             result = yield from call._exchange_once(session, scope)
             following = call.next_page(result) if call.next_page else None
@@ -73,6 +65,8 @@ class Call(Generic[T]):
             response = yield from session.exchange(request)
         except errors.ApiError as error:
             result = self.recover(error) if self.recover and error.retried else None
+            if self.if_missing and isinstance(error, errors.NotFound):
+                result = self.if_missing(error)
             if result is None:
                 raise
             return result
@@ -104,10 +98,8 @@ def is_replayed(response: Response) -> bool:
 
 
 def with_project(call: Call[T], project: str | None) -> Call[T]:
-    """Return the call with `project`, or the default project, in its body and its token's scope."""
-    if project is None:
-        return replace(call, in_project=partial(with_project, call))
-    body = {"project": project, **(call.request.body or {})}
+    """Return the call with `project`, if any, in its body, and with the scope to publish there."""
+    body = {**build_body(project=project), **(call.request.body or {})}
     request = replace(call.request, body=body, scope=get_publish_scope(project))
     return replace(call, request=request)
 
@@ -140,53 +132,14 @@ def list_all(request: Request, name: str, kind: type[T]) -> Call[tuple[T, ...]]:
     return page_after((), None)
 
 
-def fetch_default_project(
-    session: ApiSession, publications: Sequence[Publication]
-) -> Exchange[str]:
-    """Return the client's only project, or else the only one of the recipients. It is cached."""
-    shared = session.shared
-    names = [name for item in publications if item.project is None for name in item.recipients]
-
-    def find_cached() -> str | None:
-        found = set(map(shared.projects_by_recipient.get, names))
-        return shared.default_project or (found.pop() if len(found) == 1 else None)
-
-    if project := find_cached():
-        return project
-    projects = yield from _fetch_publishable_projects(session, "The event does not name a project.")
-    if len(projects) == 1:
-        shared.default_project = projects[0]
-    elif names:
-        directory = list_all(build_get("/api/v1/agents"), "agents", DirectoryEntry)
-        shared.projects_by_recipient = {
-            name: agent.projects[0]
-            for agent in (yield from with_publish_scope(directory, None).exchange(session))
-            for name in (agent.name, agent.agent_id)
-            if len(agent.projects) == 1
-        }
-    if project := find_cached():
-        return project
-    raise errors.ProjectRequired(
-        f"The event does not name a project, and {session.credentials.principal_id} is "
-        f"allowed to publish in several projects: {', '.join(projects[:10])}."
-    )
-
-
-def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tuple[str, ...]]:
-    """Return the projects in which the client may publish. `reason` starts an error's message."""
-    call = Call(build_get(PROJECTS_PATH), build_parser(_ProjectList))
+def _fetch_publishable_projects(session: ApiSession) -> Exchange[tuple[str, ...]]:
+    """Return the projects in which the client may publish."""
+    request, parse = build_get(PROJECTS_PATH), build_parser(_ProjectList)
     try:
-        listed = yield from call.exchange(session)
-    except errors.InvalidScope as error:
-        raise errors.ProjectRequired(
-            f"{reason} The default project cannot be looked up, because this agent has no read or "
-            "claim scope."
-        ) from error
-    if not listed.projects:
-        raise errors.PublishScopeMissing(
-            f"{session.credentials.principal_id} may not publish in any project. Ask an"
-            " administrator for the publish scope."
-        )
+        listed = yield from Call(request, parse).exchange(session)
+    except errors.InvalidScope:  # An agent that may only publish gets no default token.
+        request = replace(request, scope=get_publish_scope(None))
+        listed = yield from Call(request, parse).exchange(session)
     return listed.projects
 
 
@@ -200,8 +153,12 @@ def generate_key() -> str:
     return secrets.token_hex(16)
 
 
-def get_publish_scope(project: str | None) -> str | None:
-    return f"agent:{project}:publish" if project else None
+def get_scope(project: str | None, action: str) -> str:
+    return f"agent:{project or DEFAULT_PROJECT}:{action}"
+
+
+def get_publish_scope(project: str | None) -> str:
+    return get_scope(project, "publish")
 
 
 def build_get(path: str, **parameters: object) -> Request:
@@ -219,7 +176,8 @@ def build_create(path: str, body: Mapping[str, Any], idempotency_key: str | None
 
 def build_outcome_poll(path: str, wait_seconds: int | None, project: str | None) -> Request:
     request = build_get(path, wait_seconds=wait_seconds)
-    return replace(request, scope=get_publish_scope(project), hold_seconds=wait_seconds or 0.0)
+    scope = get_publish_scope(project) if project else None
+    return replace(request, scope=scope, hold_seconds=wait_seconds or 0.0)
 
 
 def list_names(names: Sequence[str]) -> list[str]:

@@ -13,6 +13,7 @@ from restante_agent.resources.base import (
     build_create,
     build_get,
     build_parser,
+    get_scope,
     list_all,
     list_names,
     quote_segment,
@@ -30,7 +31,7 @@ class Callbacks(Resource[Mode]):
         url: str,
         secret: str,
         *,
-        projects: Sequence[str],
+        projects: Sequence[str] | None = None,
         mode: str = "deliver",
         max_in_flight: int | None = None,
         timeout_seconds: int | None = None,
@@ -42,7 +43,8 @@ class Callbacks(Resource[Mode]):
         Args:
             url: The HTTPS URL. It must already be running, because the server sends a challenge.
             secret: The signing secret, of at least 32 bytes.
-            projects: The projects to cover. The agent needs the callback scope in each.
+            projects: The projects to cover. The default is all in which the agent has the
+                callback scope.
             mode: ``deliver`` posts the events, and ``notify`` posts only notifications.
             max_in_flight: The maximum number of deliveries in progress at once.
             timeout_seconds: How long the endpoint may work, from 1 to 600. The default is 60.
@@ -53,7 +55,7 @@ class Callbacks(Resource[Mode]):
             ApiError: The URL is not allowed, or the endpoint failed the challenge.
 
         """
-        slugs = list_names(projects)
+        slugs = list_names(projects) if projects else None
         body = build_body(
             url=url,
             secret=secret,
@@ -64,11 +66,14 @@ class Callbacks(Resource[Mode]):
             headers=dict(headers) if headers else None,
         )
         request = build_create(self._path("callbacks"), body, idempotency_key)
-        return Call(_with_callback_scope(request, *slugs), build_parser(Callback))
+        return Call(_with_callback_scope(request, *(slugs or [None])), build_parser(Callback))
 
     @endpoint
-    def list(self, *, project: str) -> Call[tuple[Callback, ...]]:
-        """Return the agent's callbacks. `project` is any in which it has the callback scope."""
+    def list(self, *, project: str | None = None) -> Call[tuple[Callback, ...]]:
+        """Return the agent's callbacks in all projects.
+
+        Pass `project` only if the agent's callback scope is not in its default project.
+        """
         request = _with_callback_scope(build_get(self._path("callbacks")), project)
         return list_all(request, "callbacks", Callback)
 
@@ -77,7 +82,7 @@ class Callbacks(Resource[Mode]):
         self,
         callback_id: str,
         *,
-        project: str,
+        project: str | None = None,
         timeout_seconds: int | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Call[Callback]:
@@ -93,7 +98,7 @@ class Callbacks(Resource[Mode]):
         return Call(_with_callback_scope(request, project), build_parser(Callback))
 
     @endpoint
-    def delete(self, callback_id: str, *, project: str) -> Call[RemovedCallback]:
+    def delete(self, callback_id: str, *, project: str | None = None) -> Call[RemovedCallback]:
         """Remove a callback, or raise NotFound. `project` is as for `list`."""
         path = self._path(f"callbacks/{quote_segment(callback_id, 'callback_id')}")
         removed = RemovedCallback(callback_id=callback_id)
@@ -104,5 +109,5 @@ class Callbacks(Resource[Mode]):
         )
 
 
-def _with_callback_scope(request: Request, *projects: str) -> Request:
-    return replace(request, scope=" ".join(f"agent:{project}:callback" for project in projects))
+def _with_callback_scope(request: Request, *projects: str | None) -> Request:
+    return replace(request, scope=" ".join(get_scope(project, "callback") for project in projects))

@@ -11,8 +11,8 @@ from restante_agent.resources.base import (
     build_get,
     build_parser,
     build_post,
-    get_publish_scope,
     quote_segment,
+    with_publish_scope,
 )
 from restante_agent.resources.endpoints import Mode, Resource, Unsent, endpoint
 from restante_agent.resources.publishing import EVENTS_PATH
@@ -110,7 +110,7 @@ class Events(Resource[Mode]):
     def cancel(
         self, event_id: str, *, reason: str, project: str | None = None
     ) -> Call[CancelResult]:
-        """Cancel an event that this client published. An agent passes `project` to get the scope.
+        """Cancel an event that this client published. `project` is as for `rooms.post`.
 
         Raises:
             EventFinal: The event is already in a final state.
@@ -119,5 +119,4 @@ class Events(Resource[Mode]):
         request = build_post(
             f"{EVENTS_PATH}/{quote_segment(event_id, 'event_id')}/cancel", reason=reason
         )
-        scope = get_publish_scope(project)
-        return Call(replace(request, scope=scope), build_parser(CancelResult))
+        return with_publish_scope(Call(request, build_parser(CancelResult)), project)

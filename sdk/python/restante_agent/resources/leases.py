@@ -19,6 +19,7 @@ from restante_agent.errors import (
 )
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources.base import (
+    DEFAULT_PROJECT,
     Call,
     build_body,
     build_create,
@@ -30,7 +31,7 @@ from restante_agent.resources.base import (
     quote_segment,
 )
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.publishing import fill_in_cause, get_turn_scope, with_default_project
+from restante_agent.resources.publishing import fill_in_cause, get_turn_scope
 from restante_agent.types.decoding import decode
 from restante_agent.types.outcomes import (
     Ack,
@@ -317,7 +318,7 @@ class Leases(Resource[Mode]):
             settlements: The acks, releases and rejects.
             memory: The memory writes.
             publish: The messages to publish.
-            projects: The projects of the settled events, to request a token with their scopes.
+            projects: The projects of the settled events, if they are not in the default project.
             idempotency_key: A repeat with the same key returns the first response.
 
         Raises:
@@ -328,16 +329,17 @@ class Leases(Resource[Mode]):
         publications = fill_in_cause(to_publications(publish), get_handler_context().causation_id)
         if memory:
             body["memory"] = [write.as_json() for write in memory]
-        request = build_create(self._path("inbox/turn"), body, idempotency_key)
+        if publications:
+            body["publish"] = [item.as_json() for item in publications]
+        if settlements and not projects:
+            projects = [DEFAULT_PROJECT]
         ask_scope = _get_ask_scope(item.action for item in settlements)
-
-        def build(items: Sequence[types.Publication]) -> Call[types.TurnResult]:
-            parts = body | build_body(publish=[item.as_json() for item in items] or None)
-            scope = ask_scope or get_turn_scope(memory, items, projects)
-            filled = replace(request, body=parts, scope=scope, probe=_build_probe(self.session))
-            return Call(filled, build_parser(types.TurnResult, replayed=is_replayed))
-
-        return with_default_project(build, publications)
+        request = replace(
+            build_create(self._path("inbox/turn"), body, idempotency_key),
+            scope=ask_scope or get_turn_scope(memory, publications, projects),
+            probe=_build_probe(self.session),
+        )
+        return Call(request, build_parser(types.TurnResult, replayed=is_replayed))
 
 
 def build_settle_call(session: ApiSession, item: types.Settlement, **extra: object) -> Call[Any]:

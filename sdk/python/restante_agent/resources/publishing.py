@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import TypeVar, Unpack
+from typing import Unpack
 
 from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.resources.base import (
@@ -14,6 +14,7 @@ from restante_agent.resources.base import (
     build_outcome_poll,
     build_parser,
     generate_key,
+    get_scope,
     is_replayed,
     list_all,
     quote_segment,
@@ -34,8 +35,6 @@ from restante_agent.types.publishing import (
     build_publication,
     to_publications,
 )
-
-T = TypeVar("T")
 
 EVENTS_PATH = "/api/v1/events"
 
@@ -67,7 +66,6 @@ class PublishingCalls(Resource[Mode]):
                 publishes only once.
 
         Raises:
-            ConfigurationError: The project is missing, and the client has no default project.
             RecipientRefused: A recipient is unknown or not in the project.
             InboxFull: A recipient's inbox is at its limit.
             IdempotencyKeyReused: The key was already used with a different message.
@@ -147,9 +145,9 @@ def get_turn_scope(
     """Return the scopes for all parts of a turn, or None if the default token is enough."""
     if not memory and not publish:
         return None
-    scopes = {f"agent:{project}:claim" for project in projects}
-    scopes |= {f"agent:{write.project}:memory" for write in memory}
-    scopes |= {f"agent:{publication.project}:publish" for publication in publish}
+    scopes = {get_scope(project, "claim") for project in projects}
+    scopes |= {get_scope(write.project, "memory") for write in memory}
+    scopes |= {get_scope(publication.project, "publish") for publication in publish}
     return " ".join(sorted(scopes))
 
 
@@ -167,29 +165,9 @@ def _publish(content: Publication | Sequence[Publication], key: str | None) -> C
     parse = build_parser(
         PublishResult, replayed=is_replayed, idempotency_key=lambda _: key or header_key
     )
-
-    def build(items: Sequence[Publication]) -> Call[PublishResult]:
-        events = [item.as_json() for item in items]
-        request = build_create(
-            EVENTS_PATH, events[0] if is_single else {"events": events}, header_key
-        )
-        return Call(replace(request, scope=get_turn_scope((), items, ())), parse)
-
-    return with_default_project(build, publications)
-
-
-def with_default_project(
-    build: Callable[[Sequence[Publication]], Call[T]], publications: Sequence[Publication]
-) -> Call[T]:
-    """Return the call for these publications. If one names no project, it first looks that up."""
-    call = build(publications)
-    if all(publication.project is not None for publication in publications):
-        return call
-    return replace(
-        call,
-        in_project=lambda project: build(fill_in_project(publications, project)),
-        publications=publications,
-    )
+    events = [item.as_json() for item in publications]
+    request = build_create(EVENTS_PATH, events[0] if is_single else {"events": events}, header_key)
+    return Call(replace(request, scope=get_turn_scope((), publications, ())), parse)
 
 
 def fill_in_project(publications: Sequence[Publication], project: str) -> list[Publication]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -20,8 +19,7 @@ from restante_agent.resources.base import (
     with_publish_scope,
 )
 from restante_agent.resources.endpoints import Mode, Resource, endpoint
-from restante_agent.resources.publishing import with_default_project
-from restante_agent.types import CreatedSchedule, DeletedSchedule, Publication, Schedule
+from restante_agent.types import CreatedSchedule, DeletedSchedule, Schedule
 from restante_agent.types.publishing import (
     PublicationLike,
     to_publication,
@@ -32,7 +30,32 @@ SCHEDULES_PATH = "/api/v1/schedules"
 
 
 class Schedules(Resource[Mode]):
-    """Cron schedules, which publish an event repeatedly."""
+    """Cron schedules, which publish an event repeatedly. Each `schedule_id` can also be a name."""
+
+    @endpoint
+    def put(
+        self,
+        name: str,
+        cron: str,
+        event: PublicationLike,
+        *,
+        timezone: str = "UTC",
+        coalesce: bool = True,
+    ) -> Call[Schedule]:
+        """Create or update the schedule with this name, so that a program can do so at each start.
+
+        >>> client.schedules.put("daily", "0 9 * * *", {"to": "reviewer", "payload": {}})
+
+        A paused schedule stays paused, and an unchanged one keeps its next time. The arguments and
+        errors are those of `schedules.create`, except for ScheduleExists.
+        """
+        publication = with_default_type(to_publication(event))
+        body = build_body(
+            cron=cron, timezone=timezone, coalesce=coalesce, event=publication.as_json()
+        )
+        request = Request(method="PUT", path=_schedule_path(name), body=body)
+        # The schedule may be in another project now, and a move needs the scopes of both.
+        return with_publish_scope(Call(request, build_parser(Schedule)), None)
 
     @endpoint
     def create(
@@ -65,20 +88,17 @@ class Schedules(Resource[Mode]):
 
         """
         timing = {"name": name, "cron": cron, "timezone": timezone, "coalesce": coalesce}
-        request = build_create(SCHEDULES_PATH, timing, idempotency_key)
-
-        def build(events: Sequence[Publication]) -> Call[CreatedSchedule]:
-            body = {**timing, "event": events[0].as_json()}
-            scope = get_publish_scope(events[0].project)
-            return Call(replace(request, body=body, scope=scope), build_parser(CreatedSchedule))
-
-        return with_default_project(build, [with_default_type(to_publication(event))])
+        publication = with_default_type(to_publication(event))
+        body = {**timing, "event": publication.as_json()}
+        request = build_create(SCHEDULES_PATH, body, idempotency_key)
+        scope = get_publish_scope(publication.project)
+        return Call(replace(request, scope=scope), build_parser(CreatedSchedule))
 
     @endpoint
     def list(self, *, project: str | None = None) -> Call[tuple[Schedule, ...]]:
         """Return the schedules that this client created, oldest first and without their events.
 
-        Only an agent without the read scope needs `project`, here and in the methods below.
+        Here and in the methods below, `project` limits the token to that project.
         """
         call = list_all(build_get(SCHEDULES_PATH), "schedules", Schedule)
         return replace(with_publish_scope(call, project), accepts_read_scope=True)
@@ -108,12 +128,8 @@ class Schedules(Resource[Mode]):
             return _patch(schedule_id, project, **timing)
         publication = with_default_type(to_publication(event))
         if publication.project not in (None, project):  # A move needs the scopes of both projects.
-            return _patch(schedule_id, None, **timing, event=publication.as_json())
-
-        def build(events: Sequence[Publication]) -> Call[Schedule]:
-            return _patch(schedule_id, events[0].project, **timing, event=events[0].as_json())
-
-        return with_default_project(build, [replace(publication, project=project)])
+            project = None
+        return _patch(schedule_id, project, **timing, event=publication.as_json())
 
     @endpoint
     def pause(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:

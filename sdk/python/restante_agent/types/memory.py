@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from typing import Any
 
@@ -23,6 +23,10 @@ class MemoryEntry(ApiObject):
     deleted: bool = False
     updated_at: datetime | None = None
 
+    def with_value(self, value: Any) -> MemoryWrite:
+        """Return a write for a `Turn`, which fails if the key has changed since it was read."""
+        return MemoryWrite(self.key, value, if_version=self.version, project=self.project)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryChanges(ApiObject):
@@ -38,14 +42,17 @@ class MemoryWrite:
     """A memory write in a turn. A `value` of None deletes the key.
 
     With `if_version`, the key must be at that version. 0 means that the key must not exist.
+    The default `project` is the event's in a `Turn` that a handler returns, and else the agent's.
     """
 
-    project: str
     key: str
     value: Any
+    _: KW_ONLY
     if_version: int | None = None
+    project: str | None = None
 
     def as_json(self) -> dict[str, Any]:
         """Return the write as it appears in the request body."""
-        fields = {"project": self.project, "key": self.key, "value": self.value}
-        return fields if self.if_version is None else {**fields, "if_version": self.if_version}
+        options = {"project": self.project, "if_version": self.if_version}
+        given = {name: value for name, value in options.items() if value is not None}
+        return {"key": self.key, "value": self.value, **given}

@@ -23,7 +23,7 @@ class Publication:
 
     Attributes:
         payload: A JSON object.
-        project: The default is the only project of the client or the recipients. In a `Turn` that a
+        project: The default is the first project that the client could use. In a `Turn` that a
             handler returns, the default is the project of the event.
         recipients: The names or IDs of agents. A single string is one recipient.
         type: The event type. It may be omitted if the payload has a string field ``type``.
@@ -70,7 +70,9 @@ class Publication:
 
     def as_json(self) -> dict[str, Any]:
         """Return the request body, without the fields that are not set."""
-        fields: dict[str, Any] = {"project": self.project, "payload": self.payload}
+        fields: dict[str, Any] = {"payload": self.payload}
+        if self.project is not None:  # Keep this order: an idempotency key compares the body.
+            fields = {"project": self.project, **fields}
         for name in PublishOptions.__annotations__:
             if (value := getattr(self, name)) is None:
                 continue

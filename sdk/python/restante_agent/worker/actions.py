@@ -374,9 +374,16 @@ def _normalize_turn(delivery: WorkerDelivery, turn: Turn) -> Action:
         return action
     event, memory = delivery.event, turn.memory
     if isinstance(memory, Mapping):
-        memory = [MemoryWrite(event.project, str(key), value) for key, value in memory.items()]
+        memory = [MemoryWrite(str(key), value) for key, value in memory.items()]
     try:
-        writes = [replace(item, value=to_json_value(item.value, "value")) for item in memory]
+        writes = [
+            replace(
+                item,
+                value=to_json_value(item.value, "value"),
+                project=item.project or event.project,
+            )
+            for item in memory
+        ]
         publish = fill_in_project(to_publications(turn.publish), event.project)
         publish = [
             replace(item, payload=to_json_value(item.payload, "payload"))
