@@ -85,17 +85,6 @@ def test_documented_commands_back_up_and_restore_sqlite(tmp_path: Path) -> None:
     assert tenants(instance / "restante.db") == ["acme"]
 
 
-@pytest.mark.timeout(300)
-def test_documented_commands_create_the_first_admin(
-    installation: dict[str, str], tmp_path: Path
-) -> None:
-    (commands,) = find_blocks("how-to/customize-a-deployment", "Create the first admin")
-    assert commands.count("/opt/restante/bin/") == len(commands.splitlines())
-    output = run_shell(commands.replace("/opt/restante/bin/", ""), tmp_path, installation)
-    assert "/sign-in/" in output
-    assert tenants(tmp_path / "instance" / "restante.db") == ["default"]
-
-
 @pytest.fixture
 def root(backend: str, worker_name: str) -> Iterator[tuple[Any, str]]:
     """Yield an admin cursor and the name to use in place of `restante`."""

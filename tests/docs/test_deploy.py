@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from restante.storage.url import check_database_url
 from restante_server.config import PREFIX, Settings
 from testkit import debian
 from testkit.unavailable import skip_if_unavailable
@@ -21,7 +20,6 @@ from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
 
 DEPLOY = ROOT / "deploy"
-CUSTOMIZE = "customize-a-deployment"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text()
 COMPOSE = yaml.safe_load((DEPLOY / "docker" / "compose.yaml").read_text())
@@ -93,46 +91,21 @@ def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
     assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_install_instructions_match_systemd_unit() -> None:
-    install, start = find_blocks("Install with systemd", "sh", page=CUSTOMIZE)
+def test_command_wrapper_has_the_user_and_settings_of_the_unit() -> None:
+    wrapper = (DEPLOY / "systemd" / "restante").read_text()
     values = unit(DEPLOY / "systemd" / "restante.service")
-    assert f"{values['Service.ExecStart'][0].split()[0]} " in start
-    (settings,) = values["Service.EnvironmentFile"]
-    assert f"install -D -m 600 /dev/null {settings}\n" in f"{install}\n"
-    # The commands read the same file as the unit.
-    assert f"set -a; . {settings}; set +a\n" in start
-    for name in re.findall(r"(?:-r|cp) (\S+)", install + start):
+    assert f"--reuid {values['Service.User'][0]} " in wrapper
+    assert f"export {values['Service.Environment'][0]} " in wrapper
+    assert f"\n. {values['Service.EnvironmentFile'][0]}\n" in wrapper
+    assert f"{values['Service.ExecStart'][0].split()[0]} " in wrapper
+
+
+def test_install_script_names_existing_files_and_settings() -> None:
+    script = (DEPLOY / "systemd" / "install.sh").read_text()
+    subprocess.run(["sh", "-n"], input=script, text=True, check=True)
+    assert set(re.findall(rf"\b{PREFIX}[A-Z_]+", script)) <= SETTINGS
+    for name in re.findall(r"deploy/\S+|\S+\.lock", script):
         assert (ROOT / name).is_file(), name
-
-
-def test_upgrade_instructions_match_install_instructions() -> None:
-    install, start = (
-        text.splitlines() for text in find_blocks("Install with systemd", "sh", page=CUSTOMIZE)
-    )
-    (upgrade,) = find_blocks("Upgrade", "sh", page="upgrade-and-back-up")
-    assert upgrade.splitlines() == [*install[1:3], *start[:2], "systemctl restart restante"]
-
-
-def test_env_file_parses_the_same_in_shell_and_systemd(tmp_path: Path) -> None:
-    (shown,) = find_blocks("Install with systemd", "ini", page=CUSTOMIZE)
-    file = tmp_path / "restante.env"
-    file.write_text(f"{shown}\n")
-    read = subprocess.run(
-        ["sh", "-euc", f"set -a; . {file}; exec env -0"], env={}, capture_output=True, check=True
-    ).stdout.decode()
-    by_shell = dict(line.split("=", 1) for line in read.split("\0") if line)
-    by_systemd = {}
-    for line in shown.splitlines():
-        name, _, value = line.partition("=")
-        if value[:1] == "'":  # systemd.exec(5): literally, up to the next
-            assert re.fullmatch(r"'[^']*'", value)
-            value = value[1:-1]
-        else:
-            assert not set(value) & set(" \"'`\\$#&;|<>(){}*?~")
-        by_systemd[name] = value
-    assert set(by_systemd) <= SETTINGS
-    assert {name: by_shell[name] for name in by_systemd} == by_systemd
-    assert check_database_url(by_systemd["RESTANTE_DATABASE_URL"])
 
 
 def test_documented_commands_create_compose_variables(tmp_path: Path) -> None:

@@ -1,0 +1,73 @@
+#!/bin/sh
+# Install or upgrade Restante as a systemd service. See docs/how-to/deploy-on-mariadb.md.
+# Without a settings file, this also creates one, and a database in this host's MariaDB.
+set -eu
+
+settings=/etc/restante/restante.env
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+create_database() {
+    # MariaDB recognizes the system user on its socket, so there is no password.
+    mariadb <<'SQL'
+CREATE DATABASE IF NOT EXISTS restante CHARACTER SET utf8mb4;
+CREATE USER IF NOT EXISTS restante@localhost IDENTIFIED VIA unix_socket;
+GRANT ALL ON restante.* TO restante@localhost;
+SQL
+}
+
+create_settings() {
+    socket=$(mariadb --skip-column-names --execute 'SELECT @@socket')
+    secret_key=$(python3 -c 'import secrets; print(secrets.token_hex(32))')
+    install -D -m 600 /dev/stdin "$settings" <<SETTINGS
+RESTANTE_DATABASE_URL='mysql://restante@/restante?unix_socket=$socket'
+RESTANTE_SECRET_KEY=$secret_key
+RESTANTE_PUBLIC_URL=https://$1
+RESTANTE_TRUSTED_PROXIES=1
+SETTINGS
+}
+
+install_server() {
+    id restante >/dev/null 2>&1 ||
+        useradd --system --home-dir /var/lib/restante --shell /usr/sbin/nologin restante
+    if [ -L /var/lib/restante ] && [ -d /var/lib/private/restante ]; then
+        # An earlier unit had DynamicUser=yes, whose folder no other process can reach.
+        rm /var/lib/restante
+        mv /var/lib/private/restante /var/lib/
+        chown -R restante: /var/lib/restante
+    fi
+    install -d -m 700 -o restante -g restante /var/lib/restante /run/restante
+    python3 -m venv /opt/restante
+    /opt/restante/bin/pip install --quiet --require-hashes -r requirements.lock
+    /opt/restante/bin/pip install --quiet --no-deps --no-build-isolation .
+    install deploy/systemd/restante /usr/local/bin/
+    install -m 644 deploy/systemd/restante.service /etc/systemd/system/
+}
+
+[ "$(id -u)" = 0 ] || fail "Run this script as root, with sudo."
+cd "$(dirname "$0")/../.."
+umask 022
+
+if [ ! -e "$settings" ]; then
+    case "${1:-}" in
+        "" | -* | *[!a-z0-9.:-]*)
+            fail "Pass the server's host name in lowercase, as in: $0 restante.example.com" ;;
+    esac
+    create_database ||
+        fail "Could not create the database. Start MariaDB, or write $settings for another database."
+    create_settings "$1"
+elif [ $# -gt 0 ] && ! grep -qE "^RESTANTE_PUBLIC_URL=.?https://$1['\"]?$" "$settings"; then
+    fail "$settings has another host name than $1. Change RESTANTE_PUBLIC_URL there."
+fi
+
+echo "Installing Restante in /opt/restante."
+install_server
+/usr/local/bin/restante db upgrade
+/usr/local/bin/restante doctor
+systemctl daemon-reload
+systemctl enable --quiet restante
+systemctl restart restante
+echo "Started restante.service. Its settings are in $settings."
