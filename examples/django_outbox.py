@@ -40,7 +40,6 @@ def place_order(item: str) -> None:
     order = Order.objects.create(item=item)
     event = Publication(
         recipients=["demo-agent"],
-        project="demo",
         type="order.placed",
         payload={"order_id": str(order.id), "item": item},
     )

@@ -4,7 +4,6 @@ Start the demo server with `make serve`. Then run, in the root folder of the clo
 
     source .venv/bin/activate
     source instance/demo-producer.env
-    restante-agent outbox init --database-url sqlite:///instance/fastapi.db
     uvicorn --app-dir examples fastapi_outbox:app --uds instance/shop.sock &
     curl --unix-socket instance/shop.sock -X POST http://shop/orders/teapot
     restante-agent outbox relay --database-url sqlite:///instance/fastapi.db --until-empty
@@ -20,7 +19,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from restante_agent import Publication
-from restante_agent.outbox import enqueue_async
+from restante_agent.outbox import add_tables, enqueue_async
 
 IN_STOCK = {"teapot", "kettle"}
 
@@ -30,6 +29,9 @@ sessions = async_sessionmaker(engine)
 
 class Base(DeclarativeBase):
     pass
+
+
+add_tables(Base.metadata)
 
 
 class Order(Base):
@@ -54,7 +56,6 @@ async def place_order(item: str) -> dict[str, str]:
     order_id = uuid.uuid4()
     event = Publication(
         recipients=["demo-agent"],
-        project="demo",
         type="order.placed",
         payload={"order_id": str(order_id), "item": item},
     )

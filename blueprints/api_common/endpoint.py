@@ -33,6 +33,7 @@ from blueprints.api_common.responses import ResponseModel
 from restante import errors
 from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
+from restante.models.accounts import PrincipalKind
 from restante.notifications.presence import Activity
 from restante.permissions.principal import ActionNotAllowed
 from restante.permissions.scopes import ScopeAction
@@ -106,6 +107,8 @@ class Endpoint:
     problems: tuple[type[errors.RestanteError], ...] = ()
     # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
     awaited_id: Callable[[ApiRequest], bytes | None] | None = None
+    # Called with the error of an authenticated request, also if it fails before the handler runs.
+    on_error: Callable[[ApiRequest, errors.RestanteError], None] | None = None
     # The handler reads the Idempotency-Key header.
     idempotent: bool = False
     # The handler reads the traceparent header.
@@ -156,6 +159,15 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
         http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
         http_request.environ[LATENCY_START_KEY] = perf_counter()
         call = ApiRequest(http_request, auth.identify(http_request), path)
+        try:
+            return verify_and_respond(call)
+        except errors.RestanteError as error:
+            if endpoint.on_error is not None:
+                endpoint.on_error(call, error)
+            raise
+
+    def verify_and_respond(call: ApiRequest) -> Response:
+        http_request = call.http_request
         if not auth.is_signed(http_request.environ):
             return respond(call)
         limit = endpoint.body_limit.size(app_state().settings)
@@ -233,6 +245,7 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
     """Run the handler. If the caller was not as assumed, authorize it and run the handler again."""
     state, caller = app_state(), call.caller
     activity = Activity.REQUEST
+    shows_presence = endpoint.access.own_agent_only or call.principal.kind is PrincipalKind.SERVICE
     for _ in range(MAX_ATTEMPTS):
         try:
             response = _run_handler(endpoint, call)
@@ -247,7 +260,7 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
             activity = Activity.CLAIM if ScopeAction.CLAIM in endpoint.access.scopes else activity
             return response
         finally:
-            if caller.confirmed and endpoint.access.own_agent_only:
+            if caller.confirmed and shows_presence:
                 state.presence.record(call.principal.id, activity)
         _authorize(endpoint, call)
     raise errors.Overloaded

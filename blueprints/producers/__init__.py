@@ -3,6 +3,7 @@
 from blueprints.producers import (  # noqa: F401 - The import registers their routes.
     assignments,
     directory,
+    outboxes,
     publish,
     rooms,
     schedules,

@@ -23,6 +23,7 @@ from blueprints.api_common.endpoint import BYTES_PER_EVENT, grouped
 from blueprints.api_common.idempotency import find_request_key
 from blueprints.api_common.middleware import find_event_traceparent, record_published
 from blueprints.api_common.parsing import rewrite_pointers
+from blueprints.api_common.problems import get_problem_type
 from blueprints.api_common.responses import NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.producers.schemas import (
     MAX_EVENTS,
@@ -46,6 +47,7 @@ from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
 from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import CANCEL_REQUESTED
+from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.reporting.waits import WaitReason, get_receipt_with_reason
 from restante.storage.clock import database_now
@@ -71,12 +73,30 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
     "status": "pending",
     "presence": {"mode": "away", "last_seen_at": None, "pending": 1},
 }
+OUTBOX_PROBE_SUFFIX = b',"outbox_probe":true}'
+"""The end of a body that an outbox relay has made invalid on purpose, to test the connection."""
+
+
+def _record_refusal(call: ApiRequest, error: errors.RestanteError) -> None:
+    """Remember a service's refused publish for its page in the console. This runs no statement."""
+    if (
+        call.principal.kind is not PrincipalKind.SERVICE
+        or isinstance(error, errors.Unauthenticated | errors.IdempotencyInFlight)
+        or get_problem_type(type(error)).status >= 500
+        or call.raw_body.endswith(OUTBOX_PROBE_SUFFIX)
+    ):
+        return
+    header = call.http_request.headers.get("Idempotency-Key", "")
+    key = getattr(call.body, "idempotency_key", None) or header
+    app_state().presence.record_refusal(call.principal.id, key, str(error))
+
 
 PUBLISH_OPTIONS: dict[str, Any] = {
     "access": PUBLISH_ACCESS,
     "response_examples": {"basic": {"events": [PUBLISHED_EXAMPLE]}},
     "status": 201,
     "problems": (errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge),
+    "on_error": _record_refusal,
     "idempotent": True,
     "traced": True,
     "body_limit": BodyLimit.BATCH,

@@ -44,6 +44,7 @@ from restante.models.inbox import (
     ScheduledEvent,
     SupersedeKey,
 )
+from restante.models.outboxes import OutboxReport
 from restante.models.schedules import Schedule
 from restante.permissions.roles import Permission
 from restante.schedules.template import load_template
@@ -344,6 +345,7 @@ _STEPS: dict[str, _Step] = {
     "ordering_keys": partial(_delete_rows, OrderingKey.recipient_id),
     "supersede_keys": partial(_delete_rows, SupersedeKey.recipient_id),
     "outage": partial(_delete_rows, InboxOutage.recipient_id),
+    "outbox_reports": partial(_delete_rows, OutboxReport.principal_id),
     "responses": _erase_saved_responses,
     "profile": _erase_profile,
 }

@@ -260,7 +260,7 @@ class Client(Resource):
 
     @property
     def last_seen_at(self) -> datetime | None:
-        """When the agent last made a request or had an open stream."""
+        """When the client last made a request or had an open stream."""
         return self.presence.last_seen_at if self.presence else None
 
     @property

@@ -421,7 +421,7 @@ class BlockedEvent(Model):
 
 
 class Presence(Model):
-    """When an agent was last seen. This is best effort, and a background job writes it."""
+    """When an agent or a service was last seen. A background job writes this, as a best effort."""
 
     __tablename__ = "restante_presence"
 
@@ -437,6 +437,10 @@ class Presence(Model):
     requested_at: Mapped[datetime | None]
     polled_at: Mapped[datetime | None]
     """Its last request to claim or settle."""
+    refused_at: Mapped[datetime | None]
+    """A service's last refused publish, with its idempotency key and its error."""
+    refused_key: Mapped[str | None] = mapped_column(String(500))
+    refused_error: Mapped[str | None] = mapped_column(String(500))
 
 
 class InboxOutage(Model):

@@ -91,6 +91,7 @@ from restante.models.members import (
     UsedChallenge,
 )
 from restante.models.notifications import Node, Notification, OpenStream, SubscribeTicket
+from restante.models.outboxes import OutboxReport
 from restante.models.questions import Answer, Answerer
 from restante.models.schedules import Schedule
 from restante.models.sources import Source, SourceCount, SourceSecret
@@ -221,6 +222,7 @@ _BY_MODEL: Mapping[type[Model], Policy] = {
         PrunedBy.CLEANUP,
     ),
     PublicationKey: Policy(_via(Client.principal_id, "producer_id"), PrunedBy.CLEANUP),
+    OutboxReport: Policy(_CLIENT, PrunedBy.CLEANUP),
     ClaimRecord: Policy(_RECIPIENT, PrunedBy.CLEANUP),
     LeaseLapse: Policy(_RECIPIENT, PrunedBy.RETENTION),
     SupersedeKey: Policy(_RECIPIENT, PrunedBy.CLEANUP),

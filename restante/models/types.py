@@ -95,10 +95,10 @@ def enum_text(enum: type[StrEnum], length: int) -> TypeEngine[StrEnum]:
 
 def json_list(*, if_null: tuple[()] | None = None) -> TypeEngine[tuple[Any, ...]]:
     """Return the type of a JSON array. It is a tuple, because SQLAlchemy misses changes in place."""
-    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), _dump_json, if_null)
+    return ConvertedText(Text(), lambda text: tuple(json.loads(text)), dump_json, if_null)
 
 
-def _dump_json(value: object) -> str:
+def dump_json(value: object) -> str:
     """Escape only lone surrogates, which are not valid text. Other escapes could overflow a column."""
     return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace").decode()
 

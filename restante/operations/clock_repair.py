@@ -32,6 +32,7 @@ from restante.models.inbox import (
 )
 from restante.models.members import MemberChannel, MemberSession
 from restante.models.notifications import Node
+from restante.models.outboxes import OutboxReport
 from restante.models.stats import Sample, TenantHistory
 from restante.reporting.stats.samples import delete_samples_after
 from restante.storage.clock import CLOCK_TOLERANCE, clock_offset, database_now, utc_now_plus
@@ -55,6 +56,7 @@ MAX_LEAD_SECONDS: dict[QueryableAttribute[Any], Any] = {
     Node.seen_at: 0,
     MemberSession.seen_at: 0,
     MemberSession.sudo_at: 0,
+    OutboxReport.running_at: 0,
     Presence.last_seen_at: 0,
     Presence.polled_at: 0,
     Presence.requested_at: 0,

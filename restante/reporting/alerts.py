@@ -43,6 +43,7 @@ from restante.models.inbox import (
     QueueEntry,
     TimerEntry,
 )
+from restante.models.outboxes import OutboxReport
 from restante.models.schedules import Schedule
 from restante.models.stats import Sample
 from restante.models.types import not_null
@@ -50,6 +51,7 @@ from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
+from restante.reporting.outboxes import list_failing_outboxes
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
@@ -213,6 +215,8 @@ class Alerts:
         low_disk: The disk of a SQLite database, if it is almost full.
         stalled: Expired leases that were not claimed again.
         refusing_sources: The sources that have refused a delivery recently.
+        poisoned_outboxes: The reports of outboxes that have poison rows.
+        stopped_relays: The reports of outboxes whose relay has stopped.
         paused_schedules: The schedules that paused themselves.
         callbacks: The callbacks that are failing or have failed their challenge.
         stopped_jobs: The redrives that their test event stopped, until someone acts on them.
@@ -240,6 +244,8 @@ class Alerts:
     low_disk: LowDisk | None
     stalled: Sequence[StalledEvents]
     refusing_sources: Sequence[RefusingSource]
+    poisoned_outboxes: Sequence[OutboxReport]
+    stopped_relays: Sequence[OutboxReport]
     paused_schedules: Sequence[Schedule]
     callbacks: UnhealthyCallbacks
     stopped_jobs: Sequence[BulkJob]
@@ -293,6 +299,7 @@ def load_alerts(
     review = partial(callbacks.list_for_review, session, admin, limit=callbacks.COUNT_CAP + 1)
     can_approve = admin.role and role_allows(admin.role, Permission.CALLBACKS_WRITE)
     logins = list_ending_logins(session, admin, limit=MAX_INBOXES)
+    outboxes = list_failing_outboxes(session, admin.tenant_id, now)
     return Alerts(
         causes=causes,
         minor_causes=groups[len(causes) :],
@@ -311,6 +318,8 @@ def load_alerts(
         paused=[item for item in active if item.agent.paused],
         without_access=held(WaitReason.ACCESS),
         refusing_sources=list_refusing_sources(session, admin, limit=MAX_PRODUCERS),
+        poisoned_outboxes=[report for report in outboxes if report.poison],
+        stopped_relays=[report for report in outboxes if report.has_stopped(now)],
         paused_schedules=list_self_paused(session, admin, limit=MAX_PRODUCERS),
         callbacks=list_unhealthy(session, admin),
         stopped_jobs=list_stopped_jobs(session, admin, limit=MAX_STOPPED_JOBS),

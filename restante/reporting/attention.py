@@ -7,13 +7,14 @@ from typing import Any, NamedTuple
 
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import Callback
+from restante.models.outboxes import OutboxReport
 from restante.reporting.alerts import Alerts
 from restante.reporting.urgency import Urgency
 
 ProblemIds = tuple[str, str | None]
 """An ID that stays the same while a problem lasts, and the public ID of the resource to name.
 
-Names leave the server in notifications. So the resource must be an agent or a source,
+Names leave the server in notifications. So the resource must be a client or a source,
 which only administrators can name.
 """
 
@@ -50,6 +51,10 @@ def _identify_login(login: Any) -> ProblemIds:
     return login.id.hex(), login.agent_id
 
 
+def _identify_outbox(report: OutboxReport) -> ProblemIds:
+    return f"{report.client.public_id} {report.outbox}", report.client.public_id
+
+
 def _identify_without_name(item: Any) -> ProblemIds:
     return item.public_id, None
 
@@ -68,6 +73,12 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     ),
     "ended_login": AlertKind(
         "Login ended (log in again on the device)", lambda a: a.ended_logins, _identify_login
+    ),
+    "poison_rows": AlertKind(
+        "Outbox rows not published", lambda a: a.poisoned_outboxes, _identify_outbox
+    ),
+    "stopped_relay": AlertKind(
+        "Outbox relay stopped", lambda a: a.stopped_relays, _identify_outbox, Urgency.is_relay_due
     ),
     "access": AlertKind(
         "May not claim its pending events",
@@ -143,6 +154,7 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     "paused": AlertKind("Paused with pending events", lambda a: a.paused, _identify_agent),
 }
 """All kinds, most severe first."""
+_ONE_ROW_PER_PROBLEM = ("cause", "ended_login", "poison_rows", "stopped_relay")
 
 
 class Alert(NamedTuple):
@@ -155,12 +167,12 @@ class Alert(NamedTuple):
 def build_alerts(summary: Alerts, *, open_questions: int) -> list[Alert]:
     """Return a row for the reader's open questions, then the others, most severe first.
 
-    Each major cause of quarantine and each ended login has a row of its own.
+    Each major cause of quarantine, each ended login and each outbox has a row of its own.
     """
     alerts = [Alert("questions", open_questions)] if open_questions else []
     for name, kind in ALERT_KINDS.items():
         found = kind.select(summary)
-        subjects = found if name in ("cause", "ended_login") else [found]
+        subjects = found if name in _ONE_ROW_PER_PROBLEM else [found]
         alerts += [Alert(name, subject) for subject in subjects if subject]
     return alerts
 

@@ -19,6 +19,7 @@ from restante.lifecycle import ENDED_STATES, Status
 from restante.models.accounts import ClientStatus
 from restante.models.coordination import Assignment, AssignmentState
 from restante.models.inbox import EventFailure, InboxEvent, Presence
+from restante.models.outboxes import OutboxReport
 from restante.models.types import not_null
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
@@ -32,6 +33,8 @@ RESUME_TIME = timedelta(minutes=3)
 """A worker that is awake resumes its expired leases sooner than this."""
 PRESENCE_LAG = timedelta(minutes=1)
 """How long after a request the agent's presence may be written."""
+RESTART_TIME = timedelta(minutes=5)
+"""A deployment or a reboot interrupts an outbox relay for less than this."""
 
 
 class Urgency:
@@ -76,6 +79,10 @@ class Urgency:
     def is_stuck_event_due(self, event: StuckEvent) -> bool:
         """Return whether an event has stayed stuck while its agent was awake."""
         return self._has_lasted(event.agent.id, event.first_claimed_at, LONG_OUTAGE)
+
+    def is_relay_due(self, report: OutboxReport) -> bool:
+        """Return whether an outbox relay has stopped for longer than a restart takes."""
+        return self._now - not_null(report.running_at) >= RESTART_TIME
 
     def is_cause_due(self, cause: FailureCause) -> bool:
         """Return False while workers may still take all of a cause's events out of quarantine."""

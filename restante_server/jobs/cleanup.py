@@ -19,6 +19,7 @@ from restante.models.bulk import BulkJob
 from restante.models.coordination import AssignmentSticky, Room, RoomPost
 from restante.models.database import CommitMark
 from restante.models.notifications import SubscribeTicket
+from restante.models.outboxes import OutboxReport
 from restante.models.sources import SourceSecret
 from restante.models.stats import InboxHistory, Sample, TenantHistory
 from restante.notifications.registry import prune_nodes
@@ -73,6 +74,7 @@ EXPIRY_COLUMNS = (
 EVENT_RETENTION_COLUMNS = (
     callbacks.CallbackAttempt.at,
     callbacks.CallbackFailure.retry_at,
+    OutboxReport.reported_at,
     RoomPost.created_at,
 )
 """Timestamp columns whose rows are kept for as long as events are."""

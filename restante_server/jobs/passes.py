@@ -20,7 +20,7 @@ from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
 from restante.inbox.timers import due_inboxes, run_due
 from restante.notifications.notify import InboxSignal
-from restante.notifications.presence import PresenceBuffer, write_presence
+from restante.notifications.presence import PresenceBuffer, write_presence, write_refusals
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import epochs
 from restante.sources.refusals import RefusalCounter
@@ -171,11 +171,13 @@ def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
 
 
 def save_presence(job: Job, presence: PresenceBuffer) -> JobResult:
-    """Write the last-seen time of the agents that this process has seen since the last pass."""
+    """Write the last-seen times and refused publishes that this process has collected."""
     seen = presence.take()
     for activity in set(seen.values()):
         agent_ids = [agent_id for agent_id in seen if seen[agent_id] == activity]
         job.database.run(partial(write_presence, recipient_ids=agent_ids, activity=activity))
+    if refusals := presence.take_refusals():
+        job.database.run(partial(write_refusals, refusals=refusals))
     return {"seen": len(seen)}
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import configparser
 import json
-import runpy
 import shlex
 import subprocess
 import sys
@@ -16,8 +15,6 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from alembic.migration import MigrationContext
-from alembic.operations import Operations
 from click.testing import CliRunner
 from sqlalchemy import Engine, NullPool, create_engine, text
 
@@ -124,9 +121,9 @@ def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands
 
 
 def test_excerpts_match_the_examples_that_the_page_runs() -> None:
-    page = read_page("publish-from-a-web-framework")
+    page = read_page("publish-with-an-outbox") + read_page("publish-from-a-web-framework")
     excerpts = [block for block in page if "excerpt" in block.options]
-    assert len(excerpts) == 3
+    assert len(excerpts) == 5
     for block in excerpts:
         assert block.text in (ROOT / block.options["excerpt"]).read_text()
 
@@ -143,17 +140,6 @@ def test_node_example_publishes_only_the_committed_order(
     postgres_server.create_database("node_shop")
     with serve_demo(tmp_path, {"DATABASE_URL": postgres_server.url + "node_shop"}) as checkout:
         follow(checkout, page)
-
-
-def test_alembic_revision_creates_the_outbox(application_database_url: str, tmp_path: Path) -> None:
-    (revision,) = find_snippets("publish-with-an-outbox", "python")
-    (tmp_path / "revision.py").write_text(revision)
-    sql = run_outbox_command(application_database_url, "init", "--print")
-    (tmp_path / "outbox.sql").write_text(sql)
-    engine = create_engine(application_database_url, poolclass=NullPool)
-    with engine.begin() as connection, Operations.context(MigrationContext.configure(connection)):
-        runpy.run_path(str(tmp_path / "revision.py"))["upgrade"]()
-    assert_outbox_accepts_a_row(application_database_url)
 
 
 def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:

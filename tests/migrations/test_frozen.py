@@ -39,6 +39,7 @@ CHECKSUMS = {
     "0017": {"sqlite": "492bc5895e7aa3ff", "mysql": "b5d7263326bd3e87"},
     "0018": {"sqlite": "3a5d5d57d5f9e910", "mysql": "6d196bb1af6f82f7"},
     "0019": {"sqlite": "c935bca99d283812", "mysql": "e16925b67db31173"},
+    "0020": {"sqlite": "573a4b9435d55114", "mysql": "64ff83778dbd1dde"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from sqlalchemy.orm import Session
 from werkzeug import Response
@@ -21,6 +21,7 @@ from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
+from restante.reporting.outboxes import dismiss_report, list_reports
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("services", __name__)
@@ -163,6 +164,15 @@ def remove(session: Session, service_id: str) -> Response:
     return _change_status(session, service_id, ClientStatus.REMOVED)
 
 
+@blueprint.post("/services/<service_id>/outbox/dismiss")
+@permission_required(Permission.EVENTS_DISCARD)
+def dismiss_outbox(session: Session, service_id: str) -> Response:
+    """Dismiss the alerts of an outbox. The ID is an agent's if the relay runs as an agent."""
+    dismiss_report(session, current_user.admin, service_id, request.form.get("outbox", ""))
+    flash("Dismissed the outbox's alerts until its relay reports again.")
+    return redirect(url_for("console.overview.index"), 303)
+
+
 def _change_status(session: Session, service_id: str, status: ClientStatus) -> Response:
     changed = set_status(session, current_user.admin, SERVICE, service_id, status)
     return redirect(url_for(".show", service_id=changed.public_id), 303)
@@ -198,6 +208,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
             (text, SCOPE_DESCRIPTIONS.get(text, ""))
             for text in sorted(map(str, get_grants(session, service.id)))
         ],
+        outboxes=list_reports(session, admin, service),
         credentials=page.items,
         can_add_secret=len(secrets) < credentials.MAX_SECRETS,
     )

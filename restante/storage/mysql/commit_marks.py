@@ -17,6 +17,7 @@ from restante.ids import new_id
 from restante.models.database import CommitMark
 from restante.models.inbox import Presence
 from restante.models.notifications import Node, Notification, OpenStream
+from restante.models.outboxes import OutboxReport
 from restante.models.stats import ArrivalMark, InboxHistory, Sample, TenantHistory
 
 MARK_RETENTION = timedelta(days=7)
@@ -31,6 +32,7 @@ _DISPOSABLE_TABLES = frozenset(
             InboxHistory.__table__,
             ArrivalMark.__table__,
             CommitMark.__table__,
+            OutboxReport.__table__,
         ),
     )
 )

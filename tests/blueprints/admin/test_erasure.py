@@ -55,6 +55,7 @@ ERASED_COLUMNS = {
     "room_post": "content",
     "schedule": "event_fields payload",
     "scheduled_event": "envelope payload",
+    "relay_report": "outbox poison_rows",
     "bulk_job": "amended_payload",
 }
 """The columns that can hold an agent's data. `fill_every_column` puts a marker into each."""
@@ -68,6 +69,7 @@ OTHER_TEXT_TABLES = {
     "the audit log, which is permanent and gets no content": "audit_entry",
     "erased, and checked by the tests of questions": "answer",
     "erased, and checked by the tests of webhook attempts": "callback_response",
+    "texts only for services": "presence",
     "only headers that do not derive from content": "callback_attempt",
     "erased, but not filled here": "credential device_authorization form_draft refresh_family",
 }
@@ -148,6 +150,8 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
         world.agent(tenant, name, verbs("main", *ALL_VERBS)) for name in ("agent", "peer")
     )
     assert change(admin, agent, description=marker, capabilities=[marker]).status_code == 200
+    rows = [{"idempotency_key": marker, "error": marker}]
+    agent.post("outbox-reports", {"outbox": marker, "unsent": 0, "poison": 1, "poison_rows": rows})
     for _ in range(2):  # The first round ends up in the archive.
         expire_by_retention(world, agent)
         peer.publish(agent, **marked(marker, ordering_key=marker))

@@ -120,6 +120,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", "/mcp"): with_body(jsonrpc="2.0", id=1, method="tools/list", params={}),
     ("POST", A2A): replace(with_body(**A2A_REQUEST), headers=HEADERS),
     ("GET", "/api/v1/agents"): NO_BODY,
+    ("POST", "/api/v1/outbox-reports"): with_body(outbox="shop", unsent=0, poison=0),
     ("POST", "/api/v1/question-inbox"): NO_BODY,
     ("GET", f"{A}/inbox"): NO_BODY,
     ("GET", f"{A}/inbox/<event:event_id>"): NO_BODY,

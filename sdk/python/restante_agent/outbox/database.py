@@ -103,6 +103,18 @@ class Database:
                 "create the tables with `restante-agent outbox init`."
             )
 
+    def fetch_location(self) -> str:
+        """Return a name for the outbox that has no user or password, and ignores URL options."""
+        url = self._url
+        if self.dialect is SQLITE:
+            return str(Path(url.database or "").resolve())
+        port = f":{url.port}" if url.port else ""
+        location = f"{url.host or 'localhost'}{port}/{url.database}"
+        if self.dialect is POSTGRESQL:  # Each schema can have its own outbox.
+            ((schema_name,),) = self.fetch("SELECT current_schema()")
+            return f"{location}.{schema_name}"
+        return location
+
     def check_connection(self) -> None:
         """Drop a connection to a standby or a replaced file, where new rows may never appear."""
         if self.dialect is not SQLITE:

@@ -93,12 +93,16 @@ def describe_error(error: RestanteError) -> str:
     )
 
 
-def list_poison(database: Database, *, include_resolved: bool = False) -> list[PoisonRow]:
-    """Return the poison rows in the order in which they were inserted into the outbox."""
+def list_poison(
+    database: Database, *, include_resolved: bool = False, last: int | None = None
+) -> list[PoisonRow]:
+    """Return all poison rows, or the `last` few, in the order in which they entered the outbox."""
     query = (
         f"SELECT {', '.join(PoisonRow._fields)} FROM {database.poison} "
-        f"{'' if include_resolved else f'WHERE {IS_UNRESOLVED}'} ORDER BY outbox_id, id"
+        f"{'' if include_resolved else f'WHERE {IS_UNRESOLVED}'} ORDER BY outbox_id DESC, id DESC"
     )
+    if last is not None:
+        query += f" LIMIT {last:d}"
     try:
         rows = database.fetch(query)
     except InvalidRowText:
@@ -115,7 +119,7 @@ def list_poison(database: Database, *, include_resolved: bool = False) -> list[P
             row.replayed_at and to_datetime(row.replayed_at),
             row.dismissed_at and to_datetime(row.dismissed_at),
         )
-        for row in rows
+        for row in reversed(rows)
     ]
 
 

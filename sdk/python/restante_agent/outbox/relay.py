@@ -29,6 +29,7 @@ from restante_agent.errors import RestanteError, get_retry_after
 from restante_agent.outbox.batch import Batch
 from restante_agent.outbox.database import Database, DatabaseMisconfigured, DatabaseUnavailable
 from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Page, Queues
+from restante_agent.outbox.reporter import Reporter
 from restante_agent.outbox.schema import MAX_ATTEMPTS
 from restante_agent.outbox.schema_check import check_before_relaying
 from restante_agent.outbox.sender import Publisher
@@ -77,6 +78,8 @@ class Relay:
         self._client, self._database, self._queues = client, database, Queues(database)
         self._poll_seconds, self._retention_seconds = poll_seconds, retention_seconds
         self._max_attempts, self._lease_seconds = max_attempts, lease_seconds
+        self._reporter = Reporter(client, database)
+        self._keeps_running = False
         self._batch_rows = MAX_IDS
         self._last_side_queue = MAIN_QUEUE
         self._prune_at = 0.0
@@ -98,6 +101,7 @@ class Relay:
             ConfigurationError: The database URL, the privileges or the tables are wrong.
 
         """
+        self._keeps_running = not until_empty
         has_tables, server_failed, backoff, check_at = False, False, 0.0, 0.0
         while not self._is_stopping:
             try:
@@ -110,6 +114,7 @@ class Relay:
                     check_at = time.monotonic() + CHECK_EVERY_SECONDS
                 is_busy = self.run_once()
                 if until_empty and not is_busy and self._queues.find_head() is None:
+                    self._reporter.report(keeps_running=False)
                     return
             except RestanteError as error:
                 if isinstance(error, DatabaseMisconfigured) and (
@@ -123,7 +128,9 @@ class Relay:
             if backoff and (is_busy or not server_failed):  # An idle round tests only the database.
                 log.info("The relay is working again.")
                 backoff = 0.0
-            if not is_busy:
+            if is_busy:
+                self._report_if_due()
+            else:
                 self._sleep(self._poll_seconds)
 
     def run_once(self) -> bool:
@@ -232,8 +239,15 @@ class Relay:
         log.warning("Retrying%s in %g s. %s", subject, seconds, escape_controls(error))
         self._sleep(seconds)
 
+    def _report_if_due(self) -> None:
+        if not self._is_stopping:
+            self._reporter.report_if_due(
+                poisoned=self.totals["poison"], keeps_running=self._keeps_running
+            )
+
     def _sleep(self, seconds: float) -> None:
         while seconds > 0:  # On Windows, Ctrl-C does not interrupt a wait.
+            self._report_if_due()
             with suppress(Empty):
                 self._wakeups.get(timeout=min(seconds, SLICE_SECONDS))
                 return

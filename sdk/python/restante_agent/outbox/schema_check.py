@@ -25,6 +25,10 @@ _FIND_NARROW_COLUMNS = (
     "SELECT column_name, character_set_name FROM information_schema.columns "
     "WHERE table_schema = DATABASE() AND table_name = :table AND character_set_name <> 'utf8mb4'"
 )
+_FIND_DEFAULTS = (
+    "SELECT column_name, column_default FROM information_schema.columns "
+    "WHERE table_schema = DATABASE() AND table_name = :table"
+)
 
 
 class Check(NamedTuple):
@@ -72,9 +76,18 @@ def check_before_relaying(database: Database) -> None:
     require_passed(checks.values())
 
 
-def _check_table(database: Database, table: str) -> Iterator[str]:
+def _load_columns(database: Database, table: str) -> dict[str, Any]:
     with database.reflect() as inspector:
         found = {column["name"]: column for column in inspector.get_columns(table)}
+    if database.dialect is MYSQL:  # SQLAlchemy misses a default with nested calls on MariaDB.
+        for name, default in database.fetch(_FIND_DEFAULTS, table=table):
+            found[name]["default"] = found[name]["default"] or default
+    return found
+
+
+def _check_table(database: Database, table: str) -> Iterator[str]:
+    found = _load_columns(database, table)
+    with database.reflect() as inspector:
         primary_key = inspector.get_pk_constraint(table)["constrained_columns"]
     for column in schema.list_columns(database.dialect)[table]:
         if (actual := found.pop(column.name, None)) is None:
