@@ -112,8 +112,7 @@ def _set_up(session: Session, email: str, name: str | None) -> tuple[Member, str
         keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
         audit=audit,
     )
-    admin = accounts.create_member(
-        session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit
-    )
+    accounts.create_member(session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit)
     create_approvals_inbox(session, tenant.id, audit)
+    admin = accounts.get_member_by_email(session, email, tenant.id)
     return admin, create_link(session, admin, LinkPurpose.INVITE, audit=audit), True
