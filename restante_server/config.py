@@ -126,6 +126,7 @@ class Settings(BaseSettings):
     oidc_groups_claim: str = Field(default="", max_length=190)
     oidc_groups: str = ""
     oidc_trust_email: Literal["on", "off"] = "off"
+    oidc_trust_sign_in: Literal["on", "off"] = "off"
     oidc_email_claim: str = "email"
     oidc_required_claims: str = ""
     mcp_allowed_origins: str = ""
@@ -230,6 +231,7 @@ class Settings(BaseSettings):
             groups_claim=self.oidc_groups_claim,
             groups=self.oidc_groups,
             trust_email=self.oidc_trust_email == "on",
+            trust_sign_in=self.oidc_trust_sign_in == "on",
             email_claim=self.oidc_email_claim,
             required_claims=self.oidc_required_claims,
         )

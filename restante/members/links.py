@@ -191,7 +191,6 @@ def sign_in_by_link(
     if isinstance(user, LinkRejected):
         _record_rejection(session, user, audit)
         return user
-    sessions.end_session(session, replaces, audit=audit)
     member_audit = replace(audit, actor=Actor.from_member(user))
     link = not_null(_find_link(session, secret))
     if link.purpose is LinkPurpose.RECOVERY:
@@ -207,6 +206,7 @@ def sign_in_by_link(
         method=link.method,
         authenticated_ago=ago,
         user_agent=user_agent,
+        replaces=replaces,
         audit=member_audit,
     )
 

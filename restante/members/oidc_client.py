@@ -274,6 +274,8 @@ class ProviderMetadata:
     """Whether the provider includes `iss` in its authorization responses (RFC 9207)."""
     may_verify_email: bool
     """False if the provider lists the claims that it supports, and `email_verified` is not one."""
+    may_send_auth_time: bool
+    """The same for `auth_time`."""
 
 
 def _unfit_error(note: str) -> ProviderFailed:
@@ -318,6 +320,7 @@ def parse_metadata(document: Mapping[str, Any], issuer: str) -> ProviderMetadata
         algorithms=algorithms or None,
         sends_issuer=document.get("authorization_response_iss_parameter_supported") is True,
         may_verify_email=not claims or "email_verified" in claims,
+        may_send_auth_time=not claims or "auth_time" in claims,
     )
 
 

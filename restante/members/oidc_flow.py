@@ -201,9 +201,11 @@ class OidcFlow:
         claims = self.provider.verify(
             tokens, nonce_hash=login_state.nonce_hash, now=login_state.now
         )
-        auth_time = (
-            oidc_client.get_time_claim(claims, "auth_time") if "auth_time" in claims else None
-        )
+        auth_time = None
+        if "auth_time" in claims:
+            auth_time = oidc_client.get_time_claim(claims, "auth_time")
+        elif config.trust_sign_in:
+            auth_time = login_state.now
         return parse_identity(config, claims, self._fetch_userinfo(tokens, claims)), auth_time
 
     def _fetch_userinfo(self, tokens: oidc_client.ProviderTokens, claims: Claims) -> Claims:

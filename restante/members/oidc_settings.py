@@ -44,6 +44,7 @@ class OidcConfig:
     Attributes:
         groups: If this is None, only members who were invited by email can sign in.
         trust_email: An address counts as verified unless the provider says that it is not.
+        trust_sign_in: An ID token without `auth_time` counts as a new authentication.
         email_claims: The claims that may hold the address, in order of preference.
         required_claims: The claims that every user must have, each with its accepted values.
     """
@@ -55,6 +56,7 @@ class OidcConfig:
     scope: str = DEFAULT_SCOPE
     groups: GroupMapping | None = None
     trust_email: bool = False
+    trust_sign_in: bool = False
     email_claims: tuple[str, ...] = ("email",)
     required_claims: Mapping[str, frozenset[str]] = field(default_factory=dict)
 
@@ -81,6 +83,7 @@ def build_oidc_config(
     groups_claim: str,
     groups: str,
     trust_email: bool,
+    trust_sign_in: bool,
     email_claim: str,
     required_claims: str,
 ) -> OidcConfig | None:
@@ -129,6 +132,7 @@ def build_oidc_config(
         scope=parse_scope(scope),
         groups=GroupMapping(groups_claim.strip(), roles) if roles else None,
         trust_email=trust_email,
+        trust_sign_in=trust_sign_in,
         email_claims=email_claims,
         required_claims=parse_required_claims(required_claims),
     )

@@ -233,7 +233,7 @@ _AUDIT_REASONS: dict[LoginFailureReason, str] = {
     OidcFailure.REQUIRED_CLAIM: "a claim has no value that RESTANTE_OIDC_REQUIRED_CLAIMS accepts",
     OidcFailure.NO_AUTH_TIME: (
         "the ID token has no auth_time claim, so it does not prove a re-authentication. Add that "
-        "claim at the identity provider"
+        "claim at the identity provider, or set RESTANTE_OIDC_TRUST_SIGN_IN=on"
     ),
     OidcFailure.DENIED: "the identity provider denied the sign-in",
     OidcFailure.PROVIDER: "the request to the identity provider failed",
@@ -301,13 +301,13 @@ def sign_in_identity(
         return reject_login(session, members, audit=audit, identity=identity, note=note)
     # Inserting a session takes a shared lock on its member, so two sign-ins would deadlock below.
     user = lock_member(session, members[0].id)
-    sessions.end_session(session, replaces, audit=audit)
     token = sessions.begin_session(
         session,
         user,
         method=LoginMethod.OIDC,
         user_agent=user_agent,
         authenticated_ago=authenticated_ago,
+        replaces=replaces,
         audit=audit,
     )
     for candidate in members:
@@ -321,7 +321,10 @@ def _explain_refusal(reason: UnknownUserReason, identity: OidcIdentity) -> str |
         return "check RESTANTE_OIDC_SCOPE, or name another claim in RESTANTE_OIDC_EMAIL_CLAIM"
     if reason is UnknownUserReason.NO_GROUP:
         if not identity.groups:
-            return "the claim that RESTANTE_OIDC_GROUPS_CLAIM names is missing or empty"
+            return (
+                "the claim that RESTANTE_OIDC_GROUPS_CLAIM names is missing or empty. Some providers "
+                "send it only if RESTANTE_OIDC_SCOPE includes groups"
+            )
         return f"RESTANTE_OIDC_GROUPS gives no role to {sorted(identity.groups)!r:.350}"
     if reason is not UnknownUserReason.UNVERIFIED:
         return None

@@ -149,9 +149,13 @@ class RelyingParty:
                 session, Action.SIGNIN_REFUSE, rejected.failure, rejected.owner, audit
             )
         mark_signed_in(session, owner)
-        sessions.end_session(session, replaces, audit=audit)
         return sessions.begin_session(
-            session, owner, method=LoginMethod.PASSKEY, user_agent=user_agent, audit=audit
+            session,
+            owner,
+            method=LoginMethod.PASSKEY,
+            user_agent=user_agent,
+            replaces=replaces,
+            audit=audit,
         )
 
     def reauthenticate(

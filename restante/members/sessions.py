@@ -4,12 +4,15 @@ Sessions are database rows, so signing out or revoking one takes effect on every
 cookie holds 256 random bits, stored as a SHA-256 hash. It gets a new value whenever the session's
 privileges change, which prevents session fixation.
 
+The cookie has the form `secret.csrf_seed.member_id`, and CSRF tokens derive from the last two parts.
+The seed stays when the same person signs in again, so that the forms in their other tabs still work.
+
 Sessions expire by the database's clock, as `restante.context.SessionTimeouts` specifies.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cache
 from typing import Any
@@ -23,7 +26,7 @@ from restante.context import context
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.members.accounts import delete_device_links
-from restante.models.members import LoginMethod, Member, MemberSession, MemberStatus
+from restante.models.members import FormDraft, LoginMethod, Member, MemberSession, MemberStatus
 from restante.permissions.roles import PermissionDenied
 from restante.storage.clock import database_now
 from restante.storage.loading import change_rows
@@ -44,6 +47,7 @@ class SignedIn:
         sudo_at: When the member last authenticated.
         in_sudo_mode: Whether that was recent enough for sensitive actions.
         is_only_member: Whether the tenant has no other active or invited member.
+        csrf_seed: The part of the cookie that its next value keeps.
     """
 
     session_id: bytes
@@ -53,6 +57,7 @@ class SignedIn:
     sudo_at: datetime | None
     in_sudo_mode: bool
     is_only_member: bool
+    csrf_seed: str | None = field(repr=False)
 
     @property
     def is_from_device_link(self) -> bool:
@@ -82,9 +87,12 @@ def begin_session(
     method: LoginMethod,
     user_agent: str | None = None,
     authenticated_ago: timedelta | None = timedelta(0),
+    replaces: str | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> str:
     """Create a session for a member, and return the cookie value.
+
+    The session whose cookie value is `replaces` is ended. The same person keeps its open forms.
 
     Sudo mode runs from the time of authentication. If that time is unknown, pass
     `authenticated_ago=None`, and the session starts without sudo mode.
@@ -93,8 +101,16 @@ def begin_session(
         PermissionDenied: The server does not accept the method.
     """
     _require_method(session, method)
-    token = new_secret(_SESSION_PREFIX)
-    now, session_id = database_now(session), new_id()
+    session_id, csrf_seed = new_id(), None
+    previous, _ = _load_session(session, replaces)
+    if previous is not None:
+        if _is_same_person(previous.member, user):
+            csrf_seed = _find_csrf_seed(replaces)
+        if previous.member_id == user.id:
+            drafts = update(FormDraft).filter_by(session_id=previous.session_id)
+            session.execute(drafts.values(session_id=session_id))
+        end_session(session, replaces, audit=audit)
+    token, now = _create_token(user, csrf_seed), database_now(session)
     session.add(
         MemberSession(
             session_id=session_id,
@@ -112,6 +128,24 @@ def begin_session(
     session.flush()
     _record(session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value)
     return token
+
+
+def _is_same_person(first: Member, second: Member) -> bool:
+    has_same_identity = first.oidc_hash is not None and first.oidc_hash == second.oidc_hash
+    return first.id == second.id or has_same_identity
+
+
+def _create_token(user: Member, csrf_seed: str | None) -> str:
+    return f"{new_secret(_SESSION_PREFIX)}.{csrf_seed or new_secret()}.{user.public_id}"
+
+
+def _find_csrf_seed(token: str | None) -> str | None:
+    return token.split(".")[1] if token and "." in token else None
+
+
+def get_csrf_key(cookie: str) -> str:
+    """Return the part of a cookie from which CSRF tokens derive, or all of it if it has no parts."""
+    return cookie.partition(".")[2] or cookie
 
 
 def resume_session(session: Session, token: str | None, *, extend: bool = True) -> SignedIn | None:
@@ -139,6 +173,7 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
         stored.sudo_at,
         in_sudo_mode,
         is_only_member=not has_colleagues,
+        csrf_seed=_find_csrf_seed(token),
     )
 
 
@@ -268,7 +303,9 @@ def enter_sudo_mode(
         PermissionDenied: The server does not accept the method.
     """
     _require_method(session, method)
-    token = _update_with_new_token(session, signed_in, sudo_at=database_now(session))
+    token = _update_with_new_token(
+        session, signed_in, signed_in.member, sudo_at=database_now(session)
+    )
     _record(session, Action.SESSION_SUDO, signed_in.member, signed_in.session_id, audit)
     return token
 
@@ -277,15 +314,17 @@ def switch_member(
     session: Session, signed_in: SignedIn, other: Member, *, audit: AuditContext = IN_PROCESS
 ) -> str:
     """Switch the session to the same person's member in another tenant. Return the new cookie."""
-    token = _update_with_new_token(session, signed_in, member_id=other.id)
+    token = _update_with_new_token(session, signed_in, other, member_id=other.id)
     _record(session, Action.SESSION_END, signed_in.member, signed_in.session_id, audit)
     reason = f"switched tenant (signed in with {signed_in.method})"
     _record(session, Action.SESSION_BEGIN, other, signed_in.session_id, audit, reason=reason)
     return token
 
 
-def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any) -> str:
-    token = new_secret(_SESSION_PREFIX)
+def _update_with_new_token(
+    session: Session, signed_in: SignedIn, user: Member, **values: Any
+) -> str:
+    token = _create_token(user, signed_in.csrf_seed)
     statement = update(MemberSession).values(token_hash=hash_secret(token), **values)
     own = statement.filter_by(session_id=signed_in.session_id, member_id=signed_in.member.id)
     if not change_rows(session, own):

@@ -411,6 +411,13 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
                 "provider, set RESTANTE_OIDC_TRUST_EMAIL=on."
             )
             yield Finding.warning("identity_provider", message)
+        if not (provider.metadata().may_send_auth_time or oidc_config.trust_sign_in):
+            message = (
+                "The identity provider does not list the claim auth_time, so sensitive actions will "
+                "probably need a link from restante member link. To accept the provider's session "
+                "instead of a new password prompt, set RESTANTE_OIDC_TRUST_SIGN_IN=on."
+            )
+            yield Finding.warning("identity_provider", message)
     except ProviderFailed as error:
         yield Finding.warning(
             "identity_provider",

@@ -21,7 +21,7 @@ from testkit.waiting import wait_until
 
 OWNER, REPOSITORY = NAME.split("/")
 API = f"/repos/{NAME}"
-_PASSWORD = "password-for-tests"
+PASSWORD = "password-for-tests"
 _CONFIG = """\
 I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = true
 WORK_PATH = {folder}
@@ -53,7 +53,7 @@ class Gitea:
     url: str
 
     def call(self, method: str, path: str, user: str = OWNER, **body: Any) -> Any:
-        url, auth = f"{self.url}/api/v1{path}", (user, _PASSWORD)
+        url, auth = f"{self.url}/api/v1{path}", (user, PASSWORD)
         response = httpx2.request(method, url, json=body, auth=auth, timeout=60, trust_env=False)
         assert response.is_success, response.text
         return response.content and response.json()
@@ -109,7 +109,7 @@ def run_gitea(folder: Path) -> Iterator[Gitea]:
         wait_until(gitea.is_ready, "Gitea to start", timeout_seconds=120)
         for name in (OWNER, "teammate", "stranger"):
             command = f"admin user create --username {name} --email {name}@example.com"
-            command += f" --password {_PASSWORD} --must-change-password=false"
+            command += f" --password {PASSWORD} --must-change-password=false"
             run([*program, *command.split()], failing="adding a user", env=env)
         yield gitea
     finally:

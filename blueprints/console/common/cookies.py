@@ -16,6 +16,7 @@ from flask import Flask, Request, request
 from flask.sessions import SecureCookieSession, SecureCookieSessionInterface, SessionMixin
 from werkzeug import Response
 
+from restante.members.sessions import get_csrf_key
 from restante_server.extensions import app_state
 
 SESSION_COOKIE = "restante-session"
@@ -56,7 +57,7 @@ def get_visitor_token() -> str:
 
 def csrf_token(cookie: str) -> str:
     """Derive the CSRF token from a cookie's value, which other sites cannot read."""
-    return hmac.new(cookie.encode(), b"csrf", hashlib.sha256).hexdigest()
+    return hmac.new(get_csrf_key(cookie).encode(), b"csrf", hashlib.sha256).hexdigest()
 
 
 def find_theme() -> str | None:

@@ -212,6 +212,6 @@ _FAILURE_PAGES: dict[oidc_users.LoginFailureReason, ErrorPage] = {
         403,
         "Your identity was not confirmed",
         "The identity provider did not say when you last signed in. Confirm with a sign-in link, "
-        "and ask your server administrator to check the server log.",
+        "or ask your server administrator to set RESTANTE_OIDC_TRUST_SIGN_IN=on.",
     ),
 }

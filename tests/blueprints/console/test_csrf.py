@@ -10,6 +10,7 @@ from sqlalchemy import select
 from werkzeug.routing import Rule
 
 from blueprints.api_common.auth import find_access
+from blueprints.console.common.cookies import csrf_token
 from restante.members.links import create_link
 from restante.models import metadata
 from restante.models.members import LinkPurpose, Role
@@ -65,16 +66,45 @@ def test_wu_001_htmx_request_needs_a_csrf_token(world: World) -> None:
 
 
 def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
-    """Tokens of other members and of ended sessions are rejected."""
+    """Tokens of other members, other browsers and ended sessions are rejected."""
     who = make_member(world)
     mine, other = signed_in(world, who), signed_in(world, email="b@example.com")
     old = mine.token()
+    mine.post("/sign-out", {"csrf": old})
     mine.signs_in(who)
-    for token in (other.token(), old, "", "é" * 64):
+    for token in (other.token(), signed_in(world, who).token(), old, "", "é" * 64):
         response = mine.post("/sign-out", {"csrf": token})
         assert response.status_code == 403, token
     assert mine.get("/account").status_code == 200
     assert mine.post("/sign-out", {"csrf": mine.token()}).status_code == 303
+
+
+@pytest.mark.parametrize("idle_seconds", [0, 3600])
+def test_form_still_works_after_its_member_signs_in_again(world: World, idle_seconds: int) -> None:
+    member = make_member(world)
+    browser = signed_in(world, member)
+    form, old_cookie = {"csrf": browser.token()}, browser.cookie("restante-session")
+    world.pass_time(idle_seconds)
+    browser.signs_in(member)
+    assert browser.cookie("restante-session") != old_cookie
+    assert browser.post("/sign-out", form).status_code == 303
+
+
+def test_form_is_refused_after_another_member_signs_in(world: World) -> None:
+    member = make_member(world)
+    browser = signed_in(world, member)
+    form = {"csrf": browser.token()}
+    for next_member in (make_member(world, email="b@example.com"), member):
+        browser.signs_in(next_member)
+        assert browser.post("/sign-out", form).status_code == 403
+
+
+def test_planted_cookie_does_not_choose_the_csrf_token(world: World) -> None:
+    member, browser = make_member(world), Browser(world)
+    planted = f"rsts_unknown.chosen.{member.public_id}"
+    browser.client.set_cookie("restante-session", planted, domain="127.0.0.1")
+    browser.signs_in(member)
+    assert browser.post("/sign-out", {"csrf": csrf_token(planted)}).status_code == 403
 
 
 def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:

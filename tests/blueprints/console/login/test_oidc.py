@@ -231,3 +231,32 @@ def test_tenant_chooser_leads_to_the_page_of_its_own_tab(visitor: Visitor, world
     first, _ = visitor.leave("/account"), visitor.leave("/events")
     chooser = visitor.get(visitor.come_back(visitor.provider.approve(first)).location)
     assert 'name="next" value="/account"' in chooser.text
+
+
+def test_form_works_only_in_its_own_tenant(visitor: Visitor, world: World) -> None:
+    world.tenant("rival")
+    invited(world)
+    rival = invited(world, "rival")
+
+    def choose_rival() -> None:
+        visitor.get("/sign-in/which")
+        assert visitor.post("/sign-in/which", member=rival.public_id).status_code == 303
+
+    visitor.sign_in()
+    choose_rival()
+    first_tab = visitor.get("/account")
+    visitor.sign_in()
+    visitor.shown = first_tab
+    assert visitor.post("/sign-out").status_code == 403
+    choose_rival()
+    visitor.shown = first_tab
+    assert visitor.post("/sign-out").status_code == 303
+
+
+def test_saved_form_outlasts_a_sign_in_in_another_tab(visitor: Visitor, world: World) -> None:
+    invited(world)
+    visitor.sign_in(auth_time=None)
+    visitor.get("/account")
+    saved = visitor.post("/services/new", name="shop").location.partition("next=")[2]
+    visitor.sign_in()
+    assert 'value="shop"' in visitor.get(saved).text

@@ -27,6 +27,7 @@ from tests.blueprints.support.world import World
 
 GROUP_ID = "0f1e2d3c-4b5a-6978-8796-a5b4c3d2e1f0"
 TRUST = {"oidc_trust_email": "on"}
+TRUST_SIGN_IN = {"oidc_trust_sign_in": "on"}
 ENTRA = {
     "email_verified": None,
     "auth_time": None,
@@ -34,7 +35,10 @@ ENTRA = {
     "nbf": timedelta(minutes=-5),
     "ver": "2.0",
 }
-ENTRA_METADATA = {"claims_supported": ["sub", "email"], "code_challenge_methods_supported": None}
+ENTRA_METADATA = {
+    "claims_supported": ["sub", "email", "auth_time"],
+    "code_challenge_methods_supported": None,
+}
 
 
 def mapping(claim: str, group: str) -> dict[str, str]:
@@ -175,6 +179,7 @@ def test_entra_groups_overage_is_refused_but_ends_no_session(
     ("metadata", "advice"),
     [
         (ENTRA_METADATA, "RESTANTE_OIDC_TRUST_EMAIL=on"),
+        ({"claims_supported": ["email_verified"]}, "RESTANTE_OIDC_TRUST_SIGN_IN=on"),
         ({"issuer": "https://login.microsoftonline.com/{tenantid}/v2.0"}, "TENANT_ID"),
         ({"issuer": "https://id.example/application/o/a/"}, "trailing slash"),
         ({"id_token_signing_alg_values_supported": ["HS256"]}, "select a signing key"),
@@ -223,6 +228,7 @@ def test_unproven_reauthentication_offers_a_link_instead(
     visitor.pass_time(601)
     _, refused = reauthenticate(visitor, **{**ENTRA, "auth_time": auth_time})
     assert refused.status_code == 403
+    assert ("RESTANTE_OIDC_TRUST_SIGN_IN=on" in refused.text) == (auth_time is None)
     assert 'href="/sign-in/again?next=' in refused.text
     assert 'action="/sign-in/oidc"' not in refused.text
     assert not is_in_sudo_mode(visitor)
@@ -241,3 +247,33 @@ def test_sudo_mode_runs_from_the_time_that_the_provider_proves(visitor: Visitor)
     visitor.pass_time(301)
     assert not is_in_sudo_mode(visitor)
     assert "max_age=" in visitor.leave()
+
+
+@pytest.mark.parametrize("options", [TRUST_SIGN_IN])
+def test_trusted_round_trip_counts_as_a_recent_sign_in(visitor: Visitor, world: World) -> None:
+    visitor.provider.discovery = {"claims_supported": ["email_verified"]}
+    assert not list(check_identity_provider(world.state.settings, world.state.database))
+    visitor.sign_in(auth_time=None)
+    assert is_in_sudo_mode(visitor)
+    visitor.pass_time(601)
+    assert not is_in_sudo_mode(visitor)
+    assert reauthenticate(visitor, auth_time=None)[1].status_code == 303
+    assert is_in_sudo_mode(visitor)
+
+
+@pytest.mark.parametrize("options", [TRUST_SIGN_IN])
+def test_trust_accepts_neither_an_old_auth_time_nor_another_person(visitor: Visitor) -> None:
+    visitor.sign_in(auth_time=timedelta(hours=-1))
+    assert reauthenticate(visitor, auth_time=timedelta(hours=-1))[1].status_code == 403
+    assert reauthenticate(visitor, auth_time=None, sub="another")[1].status_code == 403
+    assert not is_in_sudo_mode(visitor)
+
+
+def test_form_still_works_after_other_tabs_sign_in_and_confirm(visitor: Visitor) -> None:
+    second_tab = visitor.leave()
+    visitor.sign_in()
+    first_tab = visitor.get("/account")
+    assert visitor.come_back(visitor.provider.approve(second_tab)).status_code == 303
+    assert reauthenticate(visitor)[1].status_code == 303
+    visitor.shown = first_tab
+    assert visitor.post("/sign-out").status_code == 303
