@@ -9,3 +9,7 @@ export type { ClientOptions, Publication, PublishOptions } from "./types/client.
 export type { Event } from "./types/wire.js";
 /** The version of this package. */
 export const version: string;
+/** Parse JSON as the SDK does: an integer beyond Number.MAX_SAFE_INTEGER becomes a BigInt. */
+export function parseJson(text: string): any;
+/** Return compact JSON. Unlike JSON.stringify, this accepts a BigInt, which any payload may contain. */
+export function stringifyJson(value: unknown): string;

@@ -6,6 +6,7 @@ export {
   ApiError, AskFailed, AskTimedOut, ConfigurationError, CursorGone, InboxFull, NotFound,
   RateLimited, RestanteError, StaleClaim, Unreachable, VersionConflict,
 } from "./lib/errors.js";
+export { parseJson, stringifyJson } from "./lib/json.js";
 export { version } from "./lib/platform.js";
 export { Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
 export { signingKey } from "./lib/signing.js";

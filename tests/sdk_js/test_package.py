@@ -27,7 +27,8 @@ SOURCES = sorted(path for path in PACKAGE.rglob("*") if path.name.endswith((".js
 PRINT_VERSION = """
 import { Client, version } from "restante-agent";
 import { Receiver } from "restante-agent/callbacks";
-if (!Client || !Receiver) throw new Error("An export is missing.");
+import { makeDelivery } from "restante-agent/testing";
+if (!Client || !Receiver || !makeDelivery) throw new Error("An export is missing.");
 console.log(version);
 """
 
@@ -70,7 +71,10 @@ def imports(path: Path) -> list[str]:
 
 
 def test_browser_entry_points_import_only_files_of_the_package() -> None:
-    visited, pending = set(), [PACKAGE / "index.js", PACKAGE / "callbacks.js"]
+    visited, pending = (
+        set(),
+        [PACKAGE / "index.js", PACKAGE / "callbacks.js", PACKAGE / "testing.js"],
+    )
     while pending:
         path = pending.pop()
         visited.add(path)

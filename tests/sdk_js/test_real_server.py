@@ -66,6 +66,8 @@ def test_node_tests_pass_against_a_real_server(
             name: credentials(server.named_agent(name, capabilities=["sum"]))
             for name in ("left", "right")
         },
+        "integers": credentials(server.agent(*ACTIONS)),
+        "echo": credentials(server.agent(*ACTIONS)),
         "names": credentials(server.agent(*ACTIONS, "callback")),
         "strict": credentials(signed_server.agent(*ACTIONS)),
         "p256": credentials(signed_server.agent(*ACTIONS)),
@@ -85,7 +87,7 @@ async ({url, agentId}) => {
   const log = {info() {}, warn: (text) => warnings.push(text), error: (text) => warnings.push(text)};
   const agent = globalThis.agent = new sdk.Agent(client, ({event, generation}) => {
     seen.push([event.payload.n, generation, event.producer.signed]);
-    return {heard: event.payload.n};
+    return {heard: event.payload.n, id: event.payload.id};
   }, {log});
   globalThis.running = agent.run().catch((error) => warnings.push(`ended: ${error}`));
 }
@@ -128,7 +130,7 @@ def close_when_idle(page: Page) -> None:
 
 def publish(page: Page, n: int) -> str:
     text = """async ([project, n]) => (await client.publish(
-        {recipients: [client.agentId], project, payload: {type: "n", n}})).events[0].event_id"""
+        {recipients: [client.agentId], project, payload: {type: "n", n, id: 2n ** 60n + 1n}})).events[0].event_id"""
     event_id: str = page.evaluate(text, [PROJECT, n])
     return event_id
 
@@ -160,17 +162,16 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     first, second = (open_tab(context, site.origin, account) for _ in range(2))
     wait_until(lambda: count_streams(second) == 1, "one tab has a stream")
     event_id = publish(second, 1)
+    heard = {"heard": 1, "id": 2**60 + 1}
     wait_until(lambda: handled_events(first, second) == [[1, 1, True]], "the event is handled once")
     wait_until(
-        lambda: (
-            second.evaluate("id => client.receipts.get(id)", event_id)["result"] == {"heard": 1}
-        ),
+        lambda: second.evaluate("id => client.receipts.get(id)", event_id)["result"] == heard,
         "the receipt has the result",
     )
     algorithm, exported, result = second.evaluate(INSPECT_STATE, event_id)
     assert algorithm in ("ed25519", "ecdsa-p256-sha256")
     assert exported == "InvalidAccessError"  # The key cannot be exported.
-    assert result == {"heard": 1}
+    assert result == heard
     assert count_streams(second) == 1
     close_when_idle(first)
     publish(second, 2)

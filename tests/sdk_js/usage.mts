@@ -3,6 +3,7 @@ import { Agent, Ask, AttemptFailed, Client, type Delivery, Release, Turn } from 
 import { ScheduleExists } from "restante-agent/errors";
 import type { Receipt } from "restante-agent/types";
 import { Receiver } from "restante-agent/callbacks";
+import { makeDelivery } from "restante-agent/testing";
 
 interface Task {
   text: string;
@@ -32,3 +33,15 @@ await client.publish({ to: "reviewer", payload: task, orderKey: "k" });
 new Release({ error: { code: "busy" } });
 // @ts-expect-error: The worker's state is not public.
 new Agent(client, (delivery) => delivery.claimId);
+
+const approve = async ({ payload, answer }: Delivery<Task>) => (answer ? 2n ** 60n : new Ask("approvals", payload));
+const question = await approve(makeDelivery(task, { orderingKey: "k", event_id: "evt_1", producer: { name: "shop" } }));
+await approve(makeDelivery(task, { answer: "accept", question }));
+await approve(makeDelivery(task, { answer: { decision: "edit", value: 5, answeredBy: null } }));
+new Agent(client, approve);
+// @ts-expect-error
+makeDelivery(task, { attempt: 2 });
+// @ts-expect-error
+makeDelivery(task, { answer: "approve" });
+// @ts-expect-error
+await approve(makeDelivery({ text: 5 }));

@@ -12,6 +12,7 @@ import {
   proxyLimitError,
   send,
 } from "./http.js";
+import { stringifyJson } from "./json.js";
 import { checkNames, checkRange, omitUndefined, toFields } from "./options.js";
 import { platform } from "./platform.js";
 import { RequestSigner } from "./signing.js";
@@ -20,6 +21,7 @@ import { DEFAULT_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
 const OPTIONS = `baseUrl clientId clientSecret token timeout maxRetries scope agentId sign state stateDir traceparent
   proxy caFile fetch`.split(/\s+/);
+const VARIABLES = { baseUrl: "RESTANTE_URL", clientId: "RESTANTE_CLIENT_ID", clientSecret: "RESTANTE_CLIENT_SECRET" };
 /** A longer timeout was probably meant in milliseconds. */
 const MAX_TIMEOUT_SECONDS = 900;
 const MAX_SIGNATURE_RETRIES = 3;
@@ -41,9 +43,7 @@ export class ClientCore {
     const { clock = systemClock, random = Math.random, ...options } = given;
     checkNames("Client", OPTIONS, isObject(given) ? options : given);
     const { token, scope, agentId, timeout = 15, maxRetries = DEFAULT_RETRY, traceparent } = options;
-    const baseUrl = parseBaseUrl(readSetting(options, "baseUrl", "RESTANTE_URL"));
-    const clientId = token ? options.clientId : readSetting(options, "clientId", "RESTANTE_CLIENT_ID");
-    const clientSecret = token ? options.clientSecret : readSetting(options, "clientSecret", "RESTANTE_CLIENT_SECRET");
+    const { baseUrl, clientId, clientSecret, missingSettings } = readConnection(options);
     if (token && clientSecret) {
       throw new errors.ConfigurationError("Pass either clientId and clientSecret, or agentId and token.");
     }
@@ -60,19 +60,19 @@ export class ClientCore {
     }
     const credentials = token
       ? new CallbackCredentials(agentId ?? clientId ?? "", token)
-      : new SecretCredentials(clientId, clientSecret, scope);
+      : new SecretCredentials(clientId ?? "", clientSecret, scope);
     const { principalId } = credentials;
     const isAgent = principalId.startsWith("agt_");
-    const fetch = options.fetch ?? platform.createFetch(baseUrl, options);
     return new ClientCore({
       baseUrl,
       credentials,
+      missingSettings,
       isAgent,
       agentId: agentId ?? (isAgent ? principalId : null),
       ...checkOverrides({ timeout, maxRetries, traceparent }),
       random,
       clock,
-      fetch: addHeaders(fetch, baseUrl, platform.environment().RESTANTE_HEADERS),
+      fetch: baseUrl && createFetch(baseUrl, options),
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
@@ -82,6 +82,11 @@ export class ClientCore {
 
   with(overrides) {
     return new ClientCore({ ...this, ...overrides });
+  }
+
+  /** Throw if the client has no credentials. Its constructor does not, so that a test can import a handler's module. */
+  requireCredentials() {
+    if (this.missingSettings.length) throw missingSettingsError(this.missingSettings);
   }
 
   /** The Delivery whose handler uses this client, if it is known. */
@@ -102,10 +107,12 @@ export class ClientCore {
 
   /** Return the agent's state store, opening it on first use. */
   state() {
+    this.requireCredentials();
     return this.store.open();
   }
 
   get agentPath() {
+    this.requireCredentials();
     if (this.agentId) return `/api/v1/agents/${this.agentId}`;
     throw new errors.ConfigurationError(
       `${this.credentials.principalId} has no inbox. ` +
@@ -130,6 +137,7 @@ export class ClientCore {
    * @throws {RestanteError} The error of the last attempt.
    */
   async request(method, path, options = {}) {
+    this.requireCredentials();
     const request = this.#buildRequest(method, path, options);
     const scope = this.requestsScopes ? (options.scope ?? null) : null;
     const backOff = this.#createBackoff();
@@ -245,7 +253,7 @@ export class ClientCore {
     const waitSeconds = Number((body ?? fields).wait_seconds ?? 0); // A long poll adds to the timeout.
     const search = new URLSearchParams(fields).toString(); // Arrays become comma-separated values.
     const url = this.baseUrl + path + (search && `${path.includes("?") ? "&" : "?"}${search}`);
-    const json = body === undefined ? undefined : JSON.stringify(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
+    const json = body === undefined ? undefined : stringifyJson(toJsonValue(body, "body", MAX_DEPTH + ENVELOPE_DEPTH));
     const ownTrace = typeof this.traceparent === "function" ? this.traceparent() : this.traceparent;
     const headers = omitNulls({
       accept: "application/json",
@@ -268,13 +276,29 @@ function mayHaveTakenEffect(error) {
   return !(error instanceof errors.Overloaded || error instanceof errors.RateLimited);
 }
 
-/** Return an option, or else its environment variable. Throws if both are missing. */
-function readSetting(options, name, variable) {
-  const value = options[name] ?? platform.environment()[variable];
-  if (value) return value;
-  throw new errors.ConfigurationError(
-    `Set ${variable} in the environment, or pass ${name}. For the demo server, run \`source instance/demo-agent.env\`.`,
+/** Return the URL and the credentials from the options or the environment, and the names of those that are missing. */
+function readConnection(options) {
+  const settings = { ...options };
+  const required = options.token ? ["baseUrl"] : Object.keys(VARIABLES);
+  for (const name of required) settings[name] ??= platform.environment()[VARIABLES[name]];
+  const missingSettings = required.filter((name) => !settings[name]);
+  const { baseUrl, clientId, clientSecret, token } = settings;
+  if (missingSettings.length && (token || clientSecret)) throw missingSettingsError(missingSettings);
+  return { baseUrl: baseUrl ? parseBaseUrl(baseUrl) : null, clientId, clientSecret, missingSettings };
+}
+
+function missingSettingsError(names) {
+  const variables = names.map((name) => VARIABLES[name]).join(", ");
+  return new errors.ConfigurationError(
+    `Set ${variables} in the environment before you create the client, or pass { ${names.join(", ")} }. ` +
+      "The JavaScript SDK cannot use `restante-agent login`. Get a secret from the agent's Credentials tab in the " +
+      "console, or from `restante agent create`. For the demo server, run `source instance/demo-agent.env`.",
   );
+}
+
+function createFetch(baseUrl, options) {
+  const fetch = options.fetch ?? platform.createFetch(baseUrl, options);
+  return addHeaders(fetch, baseUrl, platform.environment().RESTANTE_HEADERS);
 }
 
 /** Check the options of withOptions(), and return those that are defined. */

@@ -1,4 +1,5 @@
 /** Helpers for bytes, base64 and JSON. */
+import { applyToJson, parseJson, stringifyJson } from "./json.js";
 import { platform } from "./platform.js";
 
 /** The levels of nesting that the server accepts in a payload, a result or a memory value. */
@@ -36,7 +37,7 @@ export const omitNulls = (object) =>
 /** Parse a JSON object from a string or from UTF-8 bytes. Returns null for anything else. */
 export function parseObject(data) {
   try {
-    const value = JSON.parse(typeof data === "string" ? data : new TextDecoder("utf-8", { fatal: true }).decode(data));
+    const value = parseJson(typeof data === "string" ? data : new TextDecoder("utf-8", { fatal: true }).decode(data));
     return isObject(value) ? value : null;
   } catch {
     return null;
@@ -44,21 +45,21 @@ export function parseObject(data) {
 }
 
 /** Return the size of a plain JSON value in bytes. */
-export const jsonSize = (value) => utf8(JSON.stringify(value)).length;
+export const jsonSize = (value) => utf8(stringifyJson(value)).length;
 
 /**
- * Return a copy of `value` that consists of plain objects, arrays, strings, finite numbers, booleans and null.
+ * Return a copy of `value` that consists of plain objects, arrays, strings, finite numbers, BigInts, booleans and null.
  *
  * As in JSON.stringify, `toJSON` is used, and `undefined` is left out of objects and is null elsewhere. Unlike it, this
- * throws a TypeError that names the part of `name` that JSON cannot represent: NaN, a BigInt, a Map, a cycle and so on.
+ * throws a TypeError that names the part of `name` that JSON cannot represent: NaN, a Map, a cycle and so on.
  */
 export function toJsonValue(value, name, maxDepth = MAX_DEPTH) {
   const convert = (input, path, depth) => {
     if (input instanceof Date && Number.isNaN(input.getTime())) throw new TypeError(`${path} is an invalid date.`);
     // A Buffer's toJSON would store bytes as {"type": "Buffer", …}.
-    const plain = typeof input?.toJSON === "function" && !ArrayBuffer.isView(input) ? input.toJSON() : input;
+    const plain = ArrayBuffer.isView(input) ? input : applyToJson(input);
     if (plain === undefined || plain === null) return null;
-    if (typeof plain === "boolean" || Number.isFinite(plain)) return plain;
+    if (typeof plain === "boolean" || typeof plain === "bigint" || Number.isFinite(plain)) return plain;
     if (typeof plain === "string") return checkString(plain, path);
     if (!Array.isArray(plain) && !hasDataFields(plain)) {
       const type = plain.constructor?.name || plain[Symbol.toStringTag] || typeof plain;

@@ -15,6 +15,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { parseObject } from "./encoding.js";
 import { ConfigurationError } from "./errors.js";
+import { stringifyJson } from "./json.js";
 import {
   consumerSlots,
   FinishedEvents,
@@ -233,7 +234,7 @@ export class FileState {
   /** Write an entry, which survives the end of this process. The next #readNewLines() loads it. */
   #append(entry) {
     // The leading newline separates this entry from a partial line that a killed process may have left.
-    appendFileSync(this.#record.fd, `\n${JSON.stringify(entry)}\n`);
+    appendFileSync(this.#record.fd, `\n${stringifyJson(entry)}\n`);
   }
 
   /** Load the lines that any process has appended since the last call. */
@@ -272,7 +273,7 @@ export class FileState {
       if (/^consumer-.*\.pid$/.test(name) && (await isHeldElsewhere(this.#path(name)))) return;
     }
     await this.#readNewLines();
-    const lines = [...this.#finished].map(([event_id, { result }]) => JSON.stringify({ event_id, result }));
+    const lines = [...this.#finished].map(([event_id, { result }]) => stringifyJson({ event_id, result }));
     await this.#writeAtomically(RECORD_FILE, `${lines.join("\n")}\n`);
     await this.#openRecord();
     await this.#readNewLines();

@@ -8,13 +8,14 @@ const DATA_FIELDS = ["payload", "result", "progress", "value", "headers"];
 /** Return the options that are not undefined, so that the others keep their defaults. */
 export const omitUndefined = (options) => Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
 
+export const toSnakeCase = (name) => name.replace(/[A-Z]/g, "_$&").toLowerCase();
+
 /** Return `options` with their names in snake case, at every level. Converting twice changes nothing. */
 export function toWire(options = {}) {
   if (Array.isArray(options)) return options.map(toWire);
   if (!isObject(options) || options.toJSON) return options;
   const fields = Object.entries(omitUndefined(options));
-  const rename = (name) => name.replace(/[A-Z]/g, "_$&").toLowerCase();
-  return Object.fromEntries(fields.map(([name, value]) => [rename(name), DATA_FIELDS.includes(name) ? value : toWire(value)]));
+  return Object.fromEntries(fields.map(([name, value]) => [toSnakeCase(name), DATA_FIELDS.includes(name) ? value : toWire(value)]));
 }
 
 /** Return a request body or a query for `options`. The server rejects the fields that it does not know. */

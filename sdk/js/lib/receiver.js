@@ -2,6 +2,7 @@
 import { Client } from "./client.js";
 import * as errors from "./errors.js";
 import { checkHandler, escapeLog, HANDLER_OPTIONS } from "./handler_options.js";
+import { stringifyJson } from "./json.js";
 import { Delivery } from "./leases.js";
 import { checkNames, omitUndefined, toFields } from "./options.js";
 import { FIRST_WAIT_SECONDS } from "./outage.js";
@@ -137,11 +138,11 @@ export class Receiver {
     const operation = settle.operationOf(outcome);
     const fields = toFields({ ...outcome, run, progress });
     const headers = { ...JSON_HEADERS, [OUTCOME_HEADER]: outcome.outage ? "outage" : operation };
-    if (!outcome.outage) return { status: outcome.error ? 422 : STATUSES[operation], headers, body: JSON.stringify(fields) };
+    if (!outcome.outage) return { status: outcome.error ? 422 : STATUSES[operation], headers, body: stringifyJson(fields) };
     this.#log.warn(`Reporting an outage event_id=${event.event_id} reason=${outcome.outage.reason}`);
     const { delay_seconds: seconds, ...others } = fields;
     if (seconds) headers["retry-after"] = String(Math.ceil(seconds));
-    return { status: 503, headers, body: JSON.stringify(others) };
+    return { status: 503, headers, body: stringifyJson(others) };
   }
 }
 

@@ -2,6 +2,7 @@
 import { isObject } from "./encoding.js";
 import { ConfigurationError, InvalidScope, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem } from "./http.js";
+import { stringifyJson } from "./json.js";
 import { toRelease } from "./publication.js";
 
 /** A release that asks needs two scopes in its event's project, which only the server knows. */
@@ -73,7 +74,7 @@ export function segment(value, name) {
     throw new ConfigurationError(`${name} must be a string, not an object. Pass its ${name} property.`);
   }
   if (typeof value !== "string" || ["", ".", ".."].includes(value)) {
-    throw new ConfigurationError(`${name} must not be ${JSON.stringify(value)}.`);
+    throw new ConfigurationError(`${name} must not be ${stringifyJson(value)}.`);
   }
   return encodeURIComponent(value);
 }

@@ -131,7 +131,7 @@ export const leaseOutcome = (outcome) =>
 const OPTION_TYPES = {
   delaySeconds: ["a number", Number.isFinite],
   outcome: ["a string", (value) => typeof value === "string"],
-  reference: ["a string or a number", (value) => ["string", "number"].includes(typeof value)],
+  reference: ["a string or a number", (value) => ["string", "number", "bigint"].includes(typeof value)],
   ack: ["a result or an Ack", (value) => isResultOrAck(instantiateOutcome(value))],
   release: ["a Release, an Ask, an AttemptFailed or an Outage", (value) => value instanceof Release || isFailure(value)],
   reject: ["a Reject", (value) => value instanceof Reject],

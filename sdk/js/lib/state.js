@@ -4,6 +4,7 @@
  * all of them have. In the others, add() survives a killed process, and sync() makes it survive a power failure.
  */
 import { ConfigurationError } from "./errors.js";
+import { stringifyJson } from "./json.js";
 import { platform } from "./platform.js";
 
 export const MAX_FINISHED_EVENTS = 10_000;
@@ -91,7 +92,7 @@ export class FinishedEvents {
     if (this.#entries.has(eventId)) return;
     this.#entries.set(eventId, { result });
     if (this.#entries.size > this.#limit) this.delete(this.#entries.keys().next().value);
-    const { length } = JSON.stringify(result ?? null);
+    const { length } = stringifyJson(result ?? null);
     if (length <= LARGE_RESULT_LENGTH) return;
     this.#largeLengths.set(eventId, length);
     this.#largeTotal += length;

@@ -1,6 +1,7 @@
 /** Rendering an event for a language model's prompt, as a defence against prompt injection. */
 import { randomId } from "./encoding.js";
 import { escapeAll } from "./escape.js";
+import { stringifyJson } from "./json.js";
 
 const KIND = /^[a-z]{1,16}$/;
 const ID = /^[a-z]{1,12}(_[0-9a-f]{32})?$/;
@@ -23,7 +24,7 @@ export function renderUntrusted(event) {
   };
   // Do not indent: a sender could multiply the length by nesting deeply.
   const body = [INVISIBLE, STRAY_SELECTOR, STRAY_JOINER]
-    .reduce((text, pattern) => text.replace(pattern, escapeAll), JSON.stringify(content))
+    .reduce((text, pattern) => text.replace(pattern, escapeAll), stringifyJson(content))
     .replace(/[^\w "\\]/gu, (found) => (MARKUP.test(found.normalize("NFKD")) ? escapeAll(found) : found));
   let marker = "";
   while (body.includes(marker)) marker = randomId().slice(16);

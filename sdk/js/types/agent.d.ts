@@ -56,11 +56,12 @@ export interface Delivery<Payload = any> extends Readonly<Omit<wire.Event, "payl
 }
 
 /** Any value that JSON can represent, including class instances and objects with `toJSON`. */
-type Result = null | boolean | number | string | object;
+type Result = null | boolean | number | bigint | string | object;
 
 /** Completes the event. `result` is any JSON value up to the server's payload limit, and null means no result. */
 export class Ack {
   constructor(result?: Result);
+  readonly result: any;
 }
 /**
  * Returns the event to the inbox (nack), claimable after `delaySeconds`. The attempt does not count.
@@ -69,6 +70,7 @@ export class Ack {
  */
 export class Release {
   constructor(options?: { delaySeconds?: number | null });
+  readonly delaySeconds: number | null;
 }
 /**
  * Publishes a question to an agent or a question inbox. The event waits without a lease or an attempt, and a handler
@@ -76,10 +78,13 @@ export class Release {
  */
 export class Ask extends Release {
   constructor(to: string, payload: wire.JsonObject, fields?: Omit<PublishOptions, "orderingKey" | "idempotencyKey">);
+  /** The question. */
+  readonly ask: { recipients: string[]; payload: wire.JsonObject; type?: string };
 }
 /** Moves the event to quarantine (the dead-letter queue). `reason` is truncated to 2,000 characters. */
 export class Reject {
   constructor(reason: string);
+  readonly reason: string;
 }
 /**
  * Settles the event, publishes events and writes memory in one transaction. Give at most one of `ack`, `release` and
@@ -101,7 +106,7 @@ export class Turn {
 /** Throw this from a handler to fail the attempt with `code`. Any other error uses its name as the code. */
 export class AttemptFailed extends Error {
   readonly delaySeconds: number | null;
-  constructor(code: string, message?: string, options?: { outcome?: wire.LastError["outcome"]; reference?: string; delaySeconds?: number });
+  constructor(code: string, message?: string, options?: { outcome?: wire.LastError["outcome"]; reference?: string | number | bigint; delaySeconds?: number });
 }
 /**
  * Throw this from a handler when a service that it needs, such as a model provider, is down. The agent releases its

@@ -172,7 +172,7 @@ export interface WaitOptions {
  * can throw Unreachable, OAuthError, UnexpectedResponse or a subclass of ApiError.
  */
 export class Client {
-  /** @throws {ConfigurationError} If the URL, the credentials or another option is invalid. */
+  /** @throws {ConfigurationError} If an option is invalid. Without any credentials, each call throws it instead. */
   constructor(options?: ClientOptions);
   /**
    * Return a client with different options that shares this client's tokens, keys and state.

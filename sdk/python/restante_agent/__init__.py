@@ -52,7 +52,7 @@ else:
         "reader",
         "worker.agent",
     )
-    _OTHER_MODULES = ("errors", "types", "outbox", "callbacks")
+    _OTHER_MODULES = ("errors", "types", "outbox", "callbacks", "testing")
     _SYNONYMS = {"Worker": "Agent", "Nack": "Release", "Retry": "Release or AttemptFailed"}
 
     def __getattr__(name: str) -> object:
@@ -64,7 +64,7 @@ else:
         # An import would drop the message of an AttributeError.
         if name in _SYNONYMS:
             raise ImportError(f"restante_agent has no {name}. Use {_SYNONYMS[name]}.")
-        is_guess = name[:1].isupper() or name.startswith(("enqueue", "make_key"))
+        is_guess = name[:1].isupper() or name.startswith(("enqueue", "make_"))
         if is_guess and (module := _find_module(name, _OTHER_MODULES)):
             raise ImportError(f"Import {name} from {module.__name__}.")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -36,10 +36,14 @@ class ConnectionSettings:
         return self.secret_file is not None or bool(self.secret)
 
     def open_client(self, **options: Any) -> Client:
-        return Client(**self.resolve_credentials(), **self._get_options(), **options)
+        client = Client(**self.resolve_credentials(), **self._get_options(), **options)
+        client.session.require_credentials()
+        return client
 
     def open_async_client(self, **options: Any) -> AsyncClient:
-        return AsyncClient(**self.resolve_credentials(), **self._get_options(), **options)
+        client = AsyncClient(**self.resolve_credentials(), **self._get_options(), **options)
+        client.session.require_credentials()
+        return client
 
     def find_login(self) -> SavedLogin:
         return find_login(self.url, self.client_id, base=self.state_dir)

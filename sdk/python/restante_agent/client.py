@@ -41,8 +41,8 @@ from restante_agent._internal.urls import validate_base_url
 from restante_agent.auth.login import LoginCredentials
 from restante_agent.auth.signing import SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
-from restante_agent.auth.tokens import ClientCredentials
-from restante_agent.errors import ConfigurationError, RestanteError
+from restante_agent.auth.tokens import ClientCredentials, MissingCredentials
+from restante_agent.errors import ConfigurationError, LoginExpired, RestanteError
 from restante_agent.protocol.network import Route, find_route
 from restante_agent.protocol.session import ApiSession, SharedState
 from restante_agent.protocol.transport import (
@@ -172,13 +172,17 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
         if client_secret is None and (own_id is None or client_id in (None, own_id)):
             client_secret = os.environ.get("RESTANTE_CLIENT_SECRET") or None
         client_id = own_id if client_id is None else client_id
-        credentials: ClientCredentials | LoginCredentials
+        credentials: ClientCredentials | LoginCredentials | MissingCredentials
         if client_secret is None:
-            login = _login or find_login(base_url, client_id, base=state_dir)
-            if scope is not None:
-                raise ConfigurationError("A saved login has its own scopes. Omit scope.")
-            base_url, ca_file = login.base_url, ca_file or login.ca_file
-            credentials = LoginCredentials(login, _monotonic, _wall)
+            try:
+                login = _login or find_login(base_url, client_id, base=state_dir)
+            except (ConfigurationError, LoginExpired) as error:
+                credentials = MissingCredentials(error)
+            else:
+                if scope is not None:
+                    raise ConfigurationError("A saved login has its own scopes. Omit scope.")
+                base_url, ca_file = login.base_url, ca_file or login.ca_file
+                credentials = LoginCredentials(login, _monotonic, _wall)
         else:
             base_url = _require(base_url, "base_url", "RESTANTE_URL")
             client_id = _require(client_id, "client_id", "RESTANTE_CLIENT_ID")
@@ -188,7 +192,7 @@ class _HttpClient(_BaseClient[Mode], Generic[Mode, Http]):
             agent_id = credentials.principal_id
         signing = SigningState(True, sign) if isinstance(sign, SigningKey) else SigningState(sign)
         self.session = ApiSession(
-            base_url=validate_base_url(base_url),
+            base_url=validate_base_url(base_url) if base_url else "",
             credentials=credentials,
             agent_id=agent_id,
             retry=_to_retry_policy(max_retries),
@@ -254,8 +258,8 @@ class Client(_HttpClient[Blocking, httpx2.Client]):
             The default is the file that was saved with the login.
 
     Raises:
-        ConfigurationError: An option is invalid, or there is no secret and not exactly one login.
-        LoginExpired: The saved login has expired or was revoked.
+        ConfigurationError: An option is invalid. If there is no secret and not exactly one valid
+            login, each call raises this or `LoginExpired` instead, so that tests can import a client.
 
     """
 

@@ -290,7 +290,7 @@ def test_client_prefers_a_secret_to_a_login(
         assert isinstance(client.session.credentials, LoginCredentials)
     monkeypatch.setenv("RESTANTE_CLIENT_ID", "agt_other")
     with pytest.raises(ConfigurationError, match="No credentials were found for agt_other"):
-        Client()
+        Client().claim()
     monkeypatch.setenv("RESTANTE_CLIENT_SECRET", "s")
     with pytest.raises(ConfigurationError, match="set RESTANTE_URL"):
         Client()

@@ -59,7 +59,7 @@ def test_another_client_uses_its_login_instead_of_the_secret() -> None:
     login.begin(StoredTokens("refresh", "agt_2"), use_keychain=False)
     assert Client(client_id="reviewer").agent_id == "agt_2"
     with pytest.raises(ConfigurationError, match=r"No credentials .* at https://other"):
-        Client("https://other.example", "reviewer")
+        Client("https://other.example", "reviewer").claim()
     with pytest.raises(ConfigurationError, match="its own scopes"):
         Client(client_id="reviewer", scope="granted")
 

@@ -127,7 +127,7 @@ test("a mistake in a call gets an error that names the remedy", async () => {
   await assert.rejects(client.publish(), /payload must be an object/);
   await assert.rejects(client.publish([{ to: AGENT, payload: {} }]), /publishMany/);
   await assert.rejects(client.memory.put("k", 1, { project: "demo", if_version: 1 }), /ifVersion.*not if_version/);
-  assert.throws(() => new Client(), /Set RESTANTE_URL/);
+  assert.throws(() => new Client({ clientSecret: "secret" }), /Set RESTANTE_URL/);
   assert.throws(() => new Client({ baseURL: "https://inbox.example" }), /baseUrl.*not baseURL/);
   assert.throws(() => createFixture({ timeout: 20_000 }), /in seconds/);
   assert.throws(() => client.withOptions({ maxRetries: -1 }), /maxRetries must be/);

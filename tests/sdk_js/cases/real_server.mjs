@@ -6,7 +6,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { Agent, AttemptFailed, catchUp, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
+import { Agent, Ask, AttemptFailed, catchUp, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
+import { makeDelivery } from "restante-agent/testing";
 
 import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
 
@@ -15,6 +16,7 @@ const { project } = ACCOUNTS;
 const UNUSUAL_PAYLOAD = {
   type: "odd",
   text: 'Grüße \u2028 "quoted" \\ / 日本 🎈 \u0000\u001b',
+  id: 1152921506151679042n,
   small: -0.1e-7,
   nested: [[], {}, null, true],
 };
@@ -57,6 +59,29 @@ test("a published event reaches the handler unchanged, and its turn is committed
   );
   assert.match(client.serverVersion, /^\d/);
   await client.close();
+});
+
+test("large integers keep their digits in questions, answers, progress, memory and results", async () => {
+  const [client, other] = [ACCOUNTS.integers, ACCOUNTS.echo].map((account) => createClient(account, { state: "memory" }));
+  const drain = (owner, handler) => new Agent(owner, handler).run({ untilEmpty: true, handleSignals: false });
+  const payload = { ids: [1152921506151679042n, -(2n ** 63n) - 1n, 10n ** 40n + 1n] };
+  const sent = await client.publish(client.agentId, payload);
+  await drain(client, (delivery) => {
+    delivery.report(delivery.payload);
+    return new Ask(other.agentId, delivery.payload);
+  });
+  await drain(other, (delivery) => delivery.payload);
+  let event;
+  await drain(client, (delivery) => {
+    event = delivery.event;
+    return new Turn({ ack: event.answer.result, memory: { ids: event.payload } });
+  });
+  const { result } = await client.receipts.get(sent.event_id);
+  const { entries } = await client.memory.list();
+  assert.deepEqual([event.progress, event.answer.question, result, entries[0].value], Array(4).fill(payload));
+
+  const made = makeDelivery(payload, { answer: { result, eventId: event.answer.event_id }, question: payload }).event;
+  assert.deepEqual([Object.keys(made).sort(), made.answer], [Object.keys(event).sort(), event.answer]);
 });
 
 test("ten concurrent handlers process each ordering key in order", async () => {

@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 
-import { Ask, AttemptFailed, Outage, Reject, Release, Turn } from "restante-agent";
+import { Ask, AttemptFailed, Outage, parseJson, Reject, Release, stringifyJson, Turn } from "restante-agent";
 import { Receiver } from "restante-agent/callbacks";
 
 import { createFixture, networkFailure, ok, recordingLog, requestBodies } from "./support.mjs";
@@ -15,7 +15,7 @@ const EVENT = { event_id: "evt_1", project: "demo", type: "task", payload: {}, a
 const NOW = Math.floor(Date.now() / 1000);
 
 function sign(message = EVENT, timeout = 60) {
-  const body = JSON.stringify(message);
+  const body = stringifyJson(message);
   const mac = createHmac("sha256", "secret").update(`evt_1.${NOW}.${body}`).digest("base64");
   const headers = { "webhook-id": "evt_1", "webhook-timestamp": NOW, "webhook-signature": `v1,${mac}` };
   return { method: "POST", headers: { ...headers, "restante-timeout": timeout }, body };
@@ -24,7 +24,7 @@ function sign(message = EVENT, timeout = 60) {
 async function post(receiver, request = sign()) {
   const response = await receiver.fetch(new Request("http://localhost:8001/hook", request));
   const [{ status, headers }, text] = [response, await response.text()];
-  return { status, headers, body: headers.get("content-type") === "application/json" ? JSON.parse(text) : text };
+  return { status, headers, body: headers.get("content-type") === "application/json" ? parseJson(text) : text };
 }
 
 const createReceiver = (handler, options) => new Receiver(handler, { secrets: ["secret"], log: recordingLog(), ...options });
@@ -45,6 +45,12 @@ test("the response carries the handler's outcome", async () => {
   }
   assert.equal((await deliver(() => new Outage("down", 89.5))).headers.get("retry-after"), "90");
   assert.equal((await deliver(() => new AttemptFailed("busy", "", { delaySeconds: 7 }))).body.delay_seconds, 7);
+});
+
+test("a large integer keeps its digits in the request and in the response", async () => {
+  const receiver = createReceiver(({ payload }) => payload.id + 1n);
+  const { body } = await post(receiver, sign({ ...EVENT, payload: { id: 1152921506151679042n } }));
+  assert.deepEqual(body, { result: 1152921506151679043n });
 });
 
 test("an exception fails the attempt, with the options of an Agent", async () => {

@@ -79,7 +79,7 @@ test("the handler's return value or error decides how the event is settled", asy
 test("a result that cannot be stored rejects the event with a warning", async () => {
   const before = (request) =>
     settlementsIn(request, "ack")[0]?.result?.refused ? problem(400, "malformed-json") : null;
-  for (const result of [{ a: 1n }, { refused: true }]) {
+  for (const result of [{ a: NaN }, { refused: true }]) {
     const { claimed, rejected, warnings } = await handleOnce(() => result, before);
     assert.deepEqual([claimed, rejected], [1, 1]);
     assert.match(warnings, /^The result cannot be stored event_id=evt_\w+ reason=result_invalid/);

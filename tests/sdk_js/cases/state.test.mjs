@@ -152,3 +152,13 @@ test("an unusable state directory throws ConfigurationError with its path", asyn
     (error) => error instanceof ConfigurationError && error.message.includes(file),
   );
 });
+
+test("a saved result keeps a large integer through compaction and a restart", async () => {
+  const [location, result] = [newLocation({ limit: 3 }), { id: 1152921506151679042n }];
+  const state = await FileState.open(location);
+  for (let n = 0; n < 8; n += 1) await state.add(`evt_${n}`, result);
+  await state.close();
+  const reopened = await FileState.open(location);
+  for (const n of [5, 6, 7]) assert.deepEqual(await reopened.find(`evt_${n}`), { result });
+  await reopened.close();
+});

@@ -51,6 +51,20 @@ class ClientCredentials:
 
 
 @dataclass(frozen=True, slots=True)
+class MissingCredentials:
+    """Holds the error of a client without credentials until the client is used.
+
+    A test can therefore import a module that creates a client.
+    """
+
+    error: Exception
+
+    @property
+    def principal_id(self) -> str:
+        return ""
+
+
+@dataclass(frozen=True, slots=True)
 class Token:
     """An access token. Its times are seconds on the client's monotonic clock."""
 

@@ -53,7 +53,9 @@ class ApiSettler:
 
     def _get_client(self) -> Client | AsyncClient:
         if self._client is None:
-            self._client = Client()
+            client = Client()
+            client.session.require_credentials()  # Otherwise, look for a login again next time.
+            self._client = client
         return self._client
 
 

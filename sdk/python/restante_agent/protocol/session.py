@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from random import Random
@@ -30,6 +31,7 @@ from restante_agent.auth.tokens import (
     TOKEN_PATH,
     USER_AGENT,
     ClientCredentials,
+    MissingCredentials,
     Token,
     build_form_post,
     parse_oauth_error,
@@ -59,7 +61,7 @@ class ApiSession:
     """A client's settings, and the exchanges that use them."""
 
     base_url: str
-    credentials: ClientCredentials | LoginCredentials
+    credentials: ClientCredentials | LoginCredentials | MissingCredentials
     agent_id: str | None
     retry: RetryPolicy
     read_seconds: float
@@ -89,11 +91,18 @@ class ApiSession:
         is_automatic = isinstance(credentials, ClientCredentials) and credentials.scope is None
         return is_automatic and self.is_agent
 
+    def require_credentials(self) -> ClientCredentials | LoginCredentials:
+        """Return the credentials, or raise the error that says why the client has none."""
+        if isinstance(self.credentials, MissingCredentials):
+            raise copy.copy(self.credentials.error)  # Raising it again would extend its traceback.
+        return self.credentials
+
     def require_agent_id(self) -> str:
         """Return the ID of the inbox's agent. Raises ConfigurationError if there is none."""
+        credentials = self.require_credentials()
         if self.agent_id is None:
             raise errors.ConfigurationError(
-                f"The client ID {self.credentials.principal_id} is not an agent ID (agt_…), and "
+                f"The client ID {credentials.principal_id} is not an agent ID (agt_…), and "
                 "only agents have an inbox. Use an agent's credentials. For the demo server, run "
                 "`source instance/demo-agent.env`."
             )
@@ -109,6 +118,7 @@ class ApiSession:
 
     def exchange(self, request: Request) -> Exchange[Response]:
         """Send a request with retries. Return its response, or raise the last attempt's error."""
+        self.require_credentials()
         send, backoff = self._build_send(request), Backoff(self.retry, self.random)
         rejected_token = rejected_key = None
         signature_retries, probed, retried = 0, False, False
@@ -162,7 +172,7 @@ class ApiSession:
 
         With a saved login, the token may come from another process unless `fresh` is true.
         """
-        credentials = self.credentials
+        credentials = self.require_credentials()
         if isinstance(credentials, LoginCredentials):
             token = self.shared.tokens[scope] = yield from refresh_login(
                 credentials, retry=self.retry, random=self.random, rejected=rejected, fresh=fresh

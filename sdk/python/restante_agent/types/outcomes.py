@@ -14,6 +14,7 @@ from restante_agent.errors import HandlerExit
 from restante_agent.types.memory import MemoryWrite
 from restante_agent.types.publishing import (
     QUESTION_TYPE,
+    Publication,
     PublicationLike,
     PublishOptions,
     build_publication,
@@ -109,6 +110,7 @@ class Outage(HandlerExit):
         self.args = (self.reason,)
 
 
+@dataclass(init=False, unsafe_hash=True)
 class Ask(HandlerExit):
     """Return or raise this to ask an agent or a person. The event waits without a lease.
 
@@ -127,6 +129,8 @@ class Ask(HandlerExit):
         TypeError: A field is unknown, or the payload is not a JSON object.
 
     """
+
+    question: Publication = field(hash=False)
 
     def __init__(
         self, to: str | PublicationLike, payload: object = None, **fields: Unpack[PublishOptions]

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from contextvars import Context, copy_context
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
@@ -31,6 +31,7 @@ from restante_agent._internal.checks import (
 from restante_agent._internal.clock import Clock, SystemClock, count_steps
 from restante_agent._internal.process_state import identify_process
 from restante_agent._internal.state_directory import consumer_name, state_directory
+from restante_agent.auth.tokens import MissingCredentials
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.errors import ConfigurationError
 from restante_agent.types import Summary
@@ -99,7 +100,15 @@ class _BaseAgent(Generic[ClientT, ResultT]):
         )
         self._consumer, self._clock, self._random = consumer, _clock or SystemClock(), _random
         self.stop_requests = 0
-        self.state_dir = state_directory(client.session.base_url, client.agent_id, state_dir)
+        self._state_root = state_dir
+        if not isinstance(client.session.credentials, MissingCredentials):
+            client.session.require_agent_id()
+
+    @cached_property
+    def state_dir(self) -> Path:
+        """The directory of this agent's journal."""
+        client = self._client
+        return state_directory(client.session.base_url, client.agent_id, self._state_root)
 
     def _adapt(self, client: ClientT, handler: Handler) -> tuple[AsyncApi, Handler]:
         """Check the client and the handler, and return them as the worker calls them."""
@@ -118,6 +127,7 @@ class _BaseAgent(Generic[ClientT, ResultT]):
     def _open_worker(
         self, runtime: Runtime, give_up: float | None, *, until_empty: bool, signals: bool
     ) -> Iterator[Worker]:
+        self._client.session.require_credentials()
         timeout = give_up if until_empty else None
         config = replace(self._config, until_empty=until_empty, give_up_seconds=timeout)
         state = WorkerState(

@@ -58,7 +58,8 @@ class Delivery:
             raise AttributeError(
                 f"A Delivery has no attribute {name!r}. The data is in delivery.event.payload, the ID"
                 " in delivery.event.event_id, and the attempt number in delivery.event.attempts."
-                " To settle the event, return a result, Release() or Reject(reason)."
+                " To settle the event, return a result, Release() or Reject(reason). To ask a"
+                " person or an agent, return Ask(to, payload), and then read delivery.answer."
             )
 
         def __getitem__(self, key: object) -> Any:
