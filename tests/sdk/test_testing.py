@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import pickle
+import copy
 from collections.abc import Callable
 from dataclasses import fields
 from datetime import date
@@ -66,7 +66,9 @@ def test_delivery_matches_a_real_one_before_and_after_a_question(real_server: Se
         ({"status": "expired"}, None, False),
     ],
 )
-def test_answer_has_the_shape_of_a_real_one(given: Any, result: Any, is_from_person: bool) -> None:
+def test_answer_has_the_shape_of_a_real_one(
+    given: Any, result: Any, *, is_from_person: bool
+) -> None:
     answer = make_delivery(answer=given, question=QUESTION).answer
     assert answer is not None
     assert (answer.result, answer.answered_by is not None) == (result, is_from_person)
@@ -132,8 +134,8 @@ def test_outcomes_compare_by_value(build: Callable[[str], object]) -> None:
     assert build("same") == build("same") != build("other")
 
 
-def test_ask_can_still_be_hashed_and_pickled() -> None:
-    assert {QUESTION} == {pickle.loads(pickle.dumps(QUESTION))}
+def test_ask_can_still_be_hashed_and_copied() -> None:
+    assert {QUESTION} == {copy.deepcopy(QUESTION)}
 
 
 def test_missing_credentials_fail_on_first_use(

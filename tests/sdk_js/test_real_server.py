@@ -130,7 +130,8 @@ def close_when_idle(page: Page) -> None:
 
 def publish(page: Page, n: int) -> str:
     text = """async ([project, n]) => (await client.publish(
-        {recipients: [client.agentId], project, payload: {type: "n", n, id: 2n ** 60n + 1n}})).events[0].event_id"""
+        {recipients: [client.agentId], project, payload: {type: "n", n, id: 2n ** 60n + 1n}}
+    )).events[0].event_id"""
     event_id: str = page.evaluate(text, [PROJECT, n])
     return event_id
 

@@ -2,7 +2,7 @@
 
 /** Number.MAX_SAFE_INTEGER has 16 digits. */
 const MANY_DIGITS = /\d{16}/;
-/** The server accepts no longer integer, and the limit bounds the work that a forged request can cause. */
+/** The limit is above the server's. It bounds the work that a forged request can cause. */
 const LONG_INTEGER = /^-?\d{16,4300}$/;
 /** An escape, a quotation mark or a number. A pattern for whole strings would overflow the stack on a long one. */
 const TOKEN = /\\.|"|-?\d[\d.eE+-]*/g;

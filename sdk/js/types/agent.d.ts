@@ -102,6 +102,11 @@ export class Turn {
      */
     memory?: Record<string, Result> | wire.MemoryWrite[];
   });
+  readonly ack: any;
+  readonly release: Release | AttemptFailed | Outage | null;
+  readonly reject: Reject | null;
+  readonly publish: Publication[];
+  readonly memory: any;
 }
 /** Throw this from a handler to fail the attempt with `code`. Any other error uses its name as the code. */
 export class AttemptFailed extends Error {
