@@ -130,7 +130,8 @@ test("node:http needs the raw body, which a middleware may provide", async () =>
     }
     assert.match(log.warnings.join(), /before express\.json/);
   } finally {
-    server.close().closeAllConnections();
+    server.close();
+    server.closeAllConnections();
   }
 });
 
