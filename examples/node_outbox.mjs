@@ -36,7 +36,6 @@ async function placeOrder(client, item) {
   await client.query("INSERT INTO shop_order (id, item) VALUES ($1, $2)", [id, item]);
   const publication = {
     recipients: ["demo-agent"],
-    project: "demo",
     type: "order.placed",
     payload: { order_id: id, item },
   };

@@ -18,7 +18,7 @@ from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.approved_logins import cancel_unused_approvals
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import new_id
-from restante.members.approvals import update_approvals_inbox
+from restante.members.answered_inboxes import update_approvals_inbox
 from restante.models.members import (
     Member,
     MemberChannel,

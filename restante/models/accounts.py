@@ -225,7 +225,7 @@ class Client(Resource):
     answered_by_people: Mapped[bool] = mapped_column(default=False, server_default="0")
     """Whether the agent has rows in restante_answerer. Every API request reads this column."""
     answered_by_admins: Mapped[bool] = mapped_column(default=False, server_default="0")
-    """Whether members join and leave those rows with the admin role (see members/approvals.py)."""
+    """Whether those rows follow the admin role (see members/answered_inboxes.py)."""
 
     tenant: Mapped[Tenant] = relationship(lazy="raise", viewonly=True)
     presence: Mapped[Presence | None] = relationship(

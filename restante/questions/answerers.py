@@ -10,7 +10,7 @@ import textwrap
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import delete, func, select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -23,6 +23,7 @@ from restante.errors import ValidationFailed
 from restante.inbox import indexes
 from restante.inbox.leasing.settle import Release, settle_many
 from restante.members import accounts
+from restante.members.answered_inboxes import add_answerer, remove_answerer
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.inbox import InboxEvent, LeaseEntry
 from restante.models.members import Member, MemberStatus
@@ -101,9 +102,9 @@ def set_answerers(
     if not added and not removed:
         return agent
     for email in removed:
-        session.execute(delete(Answerer).filter_by(agent_id=agent.id, member_id=before[email].id))
-    session.add_all(Answerer(agent_id=agent.id, member_id=after[email].id) for email in added)
-    session.flush()
+        remove_answerer(session, agent.id, before[email].id)
+    for email in added:
+        add_answerer(session, agent.id, after[email].id)
     set_answered_by_people(session, agent, answered=bool(after))
     if not before:
         _release_leases(session, build_consumer(session, admin.tenant_id, agent))

@@ -17,7 +17,7 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import AuditContext
 from restante.errors import ValidationFailed
 from restante.members.accounts import get_member
-from restante.members.approvals import APPROVALS, update_approvals_inbox
+from restante.members.answered_inboxes import APPROVALS, update_approvals_inbox
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import Login
 from restante.models.members import Member, Role

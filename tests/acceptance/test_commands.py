@@ -106,7 +106,7 @@ def test_agent_create_prints_secret_in_text_output(sqlite_command: RestanteComma
     sqlite_command.upgrade()
     sqlite_command.create_tenant("acme")
     output = sqlite_command.run("agent", "create", "--tenant", "acme", "--name", "bob")
-    assert "client_secret: rst_" in output.stdout
+    assert "export RESTANTE_CLIENT_SECRET=rst_" in output.stdout
     assert "no scopes" in output.stderr
 
 

@@ -110,5 +110,5 @@ def test_schedule_commands(real_server: Server, tmp_path: Path) -> None:
     assert changed["event"] == found["event"] | {"type": "tock", "payload": {"type": "tock"}}
     assert run("delete", schedule_id) == f"Deleted {schedule_id}.\n"
     assert "Only its creator" in run("show", schedule_id, code=3)
-    assert "only the schedules that it created" in run("show", "leap", code=2)
+    assert "Only its creator can see" in run("show", "leap", code=3)
     assert run("list").startswith("No schedules.\nA client sees only")

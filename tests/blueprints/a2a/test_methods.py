@@ -162,7 +162,9 @@ def test_ordinary_publish_cannot_create_or_complete_a_task(
     assert (client.state(task), client.call("ListTasks")["totalSize"]) == ("WORKING", 1)
 
 
-def test_project_is_the_named_one_or_the_first_that_both_can_use(world: World, ci: Caller) -> None:
+def test_project_is_the_named_one_or_the_default_or_one_that_both_can_use(
+    world: World, ci: Caller
+) -> None:
     admin = administrator(world)
     admin.post("admin/projects", {"slug": "a-first"})
     agent = world.agent("acme", "agent", ["agent:a-first:read", *verbs("main"), *verbs("other")])
@@ -184,7 +186,7 @@ def test_project_is_the_named_one_or_the_first_that_both_can_use(world: World, c
     admin.call("PUT", f"admin/agents/{agent.id}/grants", json={"grants": ["agent:main:claim"]})
     assert problem(limited.post("ListTasks")) == (403, "insufficient-scope")
     assert client.fail("GetTask", id=in_other["id"]) == -32001
-    assert client.call("ListTasks")["totalSize"] == 1
+    assert client.call("ListTasks")["totalSize"] == 2  # The grant for * did not change the default.
 
 
 def test_full_inbox_is_retryable_and_a_disabled_agent_still_receives(

@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
 NEW_KEY = "a-new-secret-key-that-is-long-enough"
 INVALID_FIELDS: dict[str, list[Any]] = {
     "name": ["", " x", "a\x00", "x" * 191, None, "src_" + "0" * 32],
-    "project": ["nowhere", "", None],
+    "project": ["nowhere", ""],
     "recipients": [[], ["alice"] * 101, "alice", None],
     "secret": ["", "  ", f"{SECRET}\n", SECRET * 20, "whsec_", "whsec_not base64!", 7, None],
     "types": [[], [""], ["a*b"], ["push,star"], ["a\x00"], ["x" * 129], ["x"] * 101, "push", [7]],

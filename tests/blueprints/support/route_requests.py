@@ -77,7 +77,7 @@ class ValidRequest:
         """Return the path and query with the ids filled in."""
         for name in PATH_IDS:
             found = str(getattr(ids, self.named.get(name, name)))
-            for written in (f"<{name}>", f"<event:{name}>"):
+            for written in (f"<{name}>", f"<event:{name}>", f"<key:{name}>"):
                 rule = rule.replace(written, found)
         if "<credential_id>" in rule:
             rule = rule.replace("<credential_id>", getattr(ids, self.named["credential_id"]))

@@ -217,7 +217,7 @@ def test_publication_gets_its_cause_and_a_default_key(sqlite_outbox: Outbox) -> 
         ("{}", "\ud800", "idempotency_key"),
         ("{}", 103, "idempotency_key"),
         ({"payload": {"x": float("nan")}}, "k", r"publication\.payload\.x"),
-        (Publication(payload={}, recipients="billing"), "k", "needs a project"),
+        (Publication(payload={}), "k", "needs recipients"),
         ([{}], "k", "not list"),
     ],
 )
@@ -232,13 +232,11 @@ def test_invalid_arguments_raise_before_any_statement(
 
 
 def test_enqueue_accepts_the_same_forms_as_publish(sqlite_outbox: Outbox) -> None:
-    message: dict[str, Any] = {"project": "demo", "type": "message", "payload": {}}
+    message: dict[str, Any] = {"type": "message", "payload": {}}
     with sqlite_outbox.engine.begin() as connection:
-        enqueue(connection, "billing", {}, project="demo", idempotency_key="a")
+        enqueue(connection, "billing", {}, idempotency_key="a")
         enqueue(connection, to="billing", idempotency_key="a", **message)
         enqueue(connection, {"to": "billing", **message}, "a")
-        with pytest.raises(ValueError, match="project="):
-            enqueue(connection, "billing", {})
 
     (stored,) = read_publications(sqlite_outbox).values()
     assert json.loads(stored) == {"recipients": ["billing"], **message}

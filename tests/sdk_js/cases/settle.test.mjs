@@ -162,7 +162,7 @@ test("any thrown value and any invalid option fails the attempt", async () => {
     [() => new Turn({ publications: [] }), /not publications/],
     [() => new Turn({ publish: {} }), /must be an array/],
     [() => new Turn({ publish: [null] }), /payload must be an object/],
-    [() => new Turn({ memory: [{ key: "k" }] }), /project must be a string/],
+    [() => new Turn({ memory: [{ key: "k", project: 1 }] }), /project must be a string/],
     [() => new Turn({ release: { delay_seconds: 1 } }), /must be a Release/],
   ]) {
     assertFailedWith(await handleOnce(handler), pattern);

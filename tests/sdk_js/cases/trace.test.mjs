@@ -25,7 +25,7 @@ const traces = (inbox, suffix) =>
 
 /** Send a request whose headers the test inspects. The fake server responds with 404. */
 async function sendRequest(client, eventId = "evt_other") {
-  await assert.rejects(client.events.cancel(eventId, { reason: "not needed" }), NotFound);
+  await assert.rejects(client.events.cancel(eventId, { reason: "not needed", project: "demo" }), NotFound);
 }
 
 test("a handler's requests carry the publisher's trace, and a redelivery links to it", async () => {

@@ -8,6 +8,7 @@ from dataclasses import replace
 from restante_agent._internal.http import Request
 from restante_agent.errors import NotFound
 from restante_agent.resources.base import (
+    DEFAULT_PROJECT,
     Call,
     build_body,
     build_create,
@@ -66,7 +67,9 @@ class Callbacks(Resource[Mode]):
             headers=dict(headers) if headers else None,
         )
         request = build_create(self._path("callbacks"), body, idempotency_key)
-        return Call(_with_callback_scope(request, *(slugs or [None])), build_parser(Callback))
+        return Call(
+            _with_callback_scope(request, *(slugs or [DEFAULT_PROJECT])), build_parser(Callback)
+        )
 
     @endpoint
     def list(self, *, project: str | None = None) -> Call[tuple[Callback, ...]]:

@@ -85,7 +85,7 @@ def test_result_for_the_most_recipients_fits(world: World, model: Model) -> None
     assert len(model.ok("publish", payload={"type": "t"}, to=names)["events"]) == 50
 
 
-def test_project_is_required_only_if_there_is_a_choice(world: World, bob: Caller) -> None:
+def test_project_is_optional_also_if_there_is_a_choice(world: World, bob: Caller) -> None:
     agent = world.agent("acme", "two", verbs("main") + verbs("other"))
     bob.publish(agent)
     lease = Model(agent).claim()["lease"]
@@ -96,7 +96,7 @@ def test_project_is_required_only_if_there_is_a_choice(world: World, bob: Caller
         ("memory_get", {"key": "k"}),
     ):
         Model(agent).ok(tool, **arguments, lease=lease)
-        assert "several: main, other" in Model(agent).fails(tool, **arguments)
+        Model(agent).ok(tool, **arguments)
         Model(agent).ok(tool, **arguments, project="main")
         Model(agent, "project=main").ok(tool, **arguments)
         Model(bob).ok(tool, **arguments)

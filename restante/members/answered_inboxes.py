@@ -1,7 +1,7 @@
-"""Keep a tenant's admins among the members who answer its `approvals` inbox.
+"""Store which inboxes a member answers, and keep the tenant's admins in its `approvals` inbox.
 
 `restante init` and the demo create that inbox. An inbox that somebody else has given this name
-keeps the members that they chose.
+keeps the members that they chose. `restante.questions.answerers` checks an admin's changes.
 """
 
 from __future__ import annotations
@@ -27,7 +27,17 @@ def update_approvals_inbox(session: Session, member: Member) -> None:
     )
     if (inbox_id := session.scalar(query.with_for_update())) is None:
         return
-    session.execute(delete(Answerer).filter_by(agent_id=inbox_id, member_id=member.id))
+    remove_answerer(session, inbox_id, member.id)
     if member.role is Role.TENANT_ADMIN:
-        session.add(Answerer(agent_id=inbox_id, member_id=member.id))
-        session.flush()
+        add_answerer(session, inbox_id, member.id)
+
+
+def add_answerer(session: Session, agent_id: bytes, member_id: bytes) -> None:
+    """Let a member answer the inbox of a locked agent. The member must not answer it yet."""
+    session.add(Answerer(agent_id=agent_id, member_id=member_id))
+    session.flush()
+
+
+def remove_answerer(session: Session, agent_id: bytes, member_id: bytes) -> None:
+    """Stop a member from answering the inbox of a locked agent, if the member does."""
+    session.execute(delete(Answerer).filter_by(agent_id=agent_id, member_id=member_id))
