@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from authlib.oauth2 import OAuth2Error
@@ -156,15 +157,22 @@ class _ClientCredentialsGrant(
         requested = token_scopes.replace_granted(
             self.request.payload.scope, grants=grants, slugs=slugs
         )
+        load_account = partial(get_client, session, client.tenant_id, client.kind, client.public_id)
         if requested and DEFAULT_PROJECT in requested:
-            account = get_client(session, client.tenant_id, client.kind, client.public_id)
-            requested = token_scopes.replace_default_project(
-                requested, account.default_project, grants=grants
-            )
+            default = load_account().default_project
+            requested = token_scopes.replace_default_project(requested, default)
         if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
             # An agent's usual default, read and claim, would allow no A2A method.
             requested = token_scopes.list_publish_scopes(grants=grants, slugs=slugs)
-        scopes = token_scopes.scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
+        try:
+            scopes = token_scopes.scopes_for_token(
+                requested, client.kind, grants=grants, slugs=slugs
+            )
+        except token_scopes.InvalidScope as error:
+            if not requested or client.kind is not PrincipalKind.AGENT:
+                raise
+            advice = token_scopes.explain_missing_grant(load_account(), requested, grants)
+            raise token_scopes.InvalidScope(advice or error.detail) from None
         self.granted = _TokenGrant(client, scopes, self.request.client.name, audience)
 
     def resolve_scope(self, scope: str | None) -> str:

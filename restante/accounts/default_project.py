@@ -1,8 +1,8 @@
 """Choose a client's default project, which applies to requests that name no project.
 
-The default is the first project that the client could use. If it gets several at once, the oldest
-counts. It is stored once and never changes, so that no later project, grant or revocation sends a
-program's events or memory elsewhere. It grants no access.
+The default is the first project that the client could use. It grants no access. Only an explicit
+choice changes it, so that no later project, grant or revocation sends a program's events or memory
+elsewhere.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.models.accounts import Client, GrantedScope, Project
-from restante.permissions.scopes import ProjectScope, Scope
+from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 
 
 def find_first_project(session: Session, tenant_id: bytes) -> str | None:
@@ -24,10 +24,20 @@ def find_first_project(session: Session, tenant_id: bytes) -> str | None:
 def find_default_project(
     session: Session, tenant_id: bytes, grants: Collection[Scope]
 ) -> str | None:
-    """Return the slug of the oldest project that one of the grants covers, or None."""
-    covered = {grant.project if isinstance(grant, ProjectScope) else "*" for grant in grants}
+    """Return the oldest project in which the grants allow publishing, or else anything, or None."""
     slugs = _list_oldest_first(session, tenant_id)
-    return next((slug for slug in slugs if slug in covered or "*" in covered), None)
+    for scopes in (filter(_allows_publishing, grants), grants):
+        covered = {scope.project if isinstance(scope, ProjectScope) else "*" for scope in scopes}
+        for slug in slugs:
+            if slug in covered or "*" in covered:
+                return slug
+    return None
+
+
+def _allows_publishing(grant: Scope) -> bool:
+    if isinstance(grant, ProjectScope):
+        return grant.action is ScopeAction.PUBLISH
+    return grant is TenantScope.EVENTS_PUBLISH
 
 
 def assign_first_project(session: Session, project: Project) -> None:

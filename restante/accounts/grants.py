@@ -34,7 +34,7 @@ from restante.permissions.scopes import (
     parse_scope,
     parse_scopes,
 )
-from restante.permissions.token_scopes import resolve_login_scopes
+from restante.permissions.token_scopes import expand_grants, resolve_login_scopes
 from restante.storage.loading import insert_many
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.text import contains_text
@@ -214,6 +214,27 @@ def change_grants(
     agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
     wanted = get_grants(session, agent.id).difference(removed).union(added)
     return replace_grants(session, admin, public_id, sorted(map(str, wanted)), reason=reason)
+
+
+def set_default_project(session: Session, admin: AdminCaller, public_id: str, slug: str) -> Client:
+    """Choose the project for an agent's requests that name none, and return the agent.
+
+    Raises:
+        NotFound: The agent does not exist or is removed.
+        ValidationFailed: The agent has no scope in such a project.
+    """
+    admin.require(Permission.GRANTS_WRITE)
+    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    scopes = expand_grants(get_grants(session, agent.id), load_projects(session, admin.tenant_id))
+    if slug not in group_by_project(scopes):
+        raise ValidationFailed.at(
+            "/default_project",
+            f"is {slug[:64]!r}, in which the agent has no scope. Check the slug, or grant one first",
+        )
+    agent.default_project = slug
+    session.flush()
+    admin.record(session, Action.AGENT_UPDATE, public_id, reason=f"default_project {slug}")
+    return agent
 
 
 ALL_PROJECTS = "*"

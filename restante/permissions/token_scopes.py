@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from restante.errors import RestanteError
-from restante.models.accounts import PrincipalKind
+from restante.models.accounts import Client, PrincipalKind
 from restante.models.auth import GRANTED
 from restante.permissions.scopes import (
     DEFAULT_PROJECT,
@@ -77,29 +77,41 @@ def replace_granted(
     return " ".join(names)
 
 
-def replace_default_project(requested: str, slug: str | None, *, grants: Collection[Scope]) -> str:
+def replace_default_project(requested: str, slug: str | None) -> str:
     """Replace `~` in each `agent:~:ACTION` of a `scope` parameter with the client's default project.
 
     Raises:
-        InvalidScope: The client has no default project, or lacks such a scope in it.
+        InvalidScope: The client has no default project.
     """
     if slug is None:
         raise InvalidScope(
             "This client has no scope in any project. Ask an administrator to grant scopes with "
             "`restante agent grant`, or under Scopes in the console."
         )
-    names = []
-    for name in split_scopes(requested):
-        resolved = name.replace(f":{DEFAULT_PROJECT}:", f":{slug}:")
-        scope = parse_scope(resolved) if resolved != name else None
-        if scope is not None and not any(covers(grant, scope) for grant in grants):
-            raise InvalidScope(
-                f"The scope {scope} of the default project is not granted to this client. Ask an "
-                f"administrator to run `restante agent grant AGENT {scope}`, or name another "
-                "project."
+    return requested.replace(f":{DEFAULT_PROJECT}:", f":{slug}:")
+
+
+def explain_missing_grant(agent: Client, requested: str, grants: Collection[Scope]) -> str | None:
+    """Return how an agent gets a requested scope that it lacks, or None.
+
+    This covers only projects that the agent knows, so that it reveals no others.
+    """
+    known = {grant.project for grant in grants if isinstance(grant, ProjectScope)} - {"*"}
+    for scope in map(parse_scope, requested.split()):
+        if not isinstance(scope, ProjectScope) or any(covers(grant, scope) for grant in grants):
+            continue
+        advice = (
+            f"The scope {scope} is not granted to this client. Ask an administrator to run "
+            f"`restante agent grant {agent.public_id} {scope}`."
+        )
+        if scope.project in known:
+            return advice
+        if scope.project == agent.default_project:
+            return (
+                f"{advice} If the agent has moved to another project, change its default instead, "
+                "with `restante agent update --default-project`."
             )
-        names.append(resolved)
-    return " ".join(names)
+    return None
 
 
 def list_publish_scopes(*, grants: Iterable[Scope], slugs: Collection[str]) -> str:

@@ -13,7 +13,7 @@ from restante.accounts.agents import create_agent
 from restante.accounts.clients import find_client, list_clients
 from restante.accounts.default_project import find_first_project
 from restante.accounts.enrollment import EnrolledClient
-from restante.accounts.grants import get_grants
+from restante.accounts.grants import get_grants, set_default_project
 from restante.accounts.names import check_name, resolve_agent_id
 from restante.accounts.projects import change_project, create_project, list_projects, load_projects
 from restante.accounts.services import create_service
@@ -211,7 +211,13 @@ def show_agent(tenant: str, agent: str) -> None:
     "one.",
 )
 @click.option("--no-answered-by", is_flag=True, help="Let the agent claim its own events again.")
-def update_agent(tenant: str, agent: str, **options: Any) -> None:
+@click.option(
+    "--default-project",
+    metavar="SLUG",
+    help="The project for requests that name none. Existing memory and events do not move. Restart "
+    "the agent afterwards.",
+)
+def update_agent(tenant: str, agent: str, default_project: str | None, **options: Any) -> None:
     """Change an agent's settings.
 
     AGENT is the agent's name or ID. Settings that you omit stay unchanged.
@@ -221,9 +227,10 @@ def update_agent(tenant: str, agent: str, **options: Any) -> None:
         if "answered_by" in changes:
             raise click.UsageError("Pass either --answered-by or --no-answered-by.")
         changes["answered_by"] = ()
-    if not changes:
+    if not changes and default_project is None:
         raise click.UsageError(
-            "Pass --a2a, --no-a2a, --capability, --description, --answered-by or --no-answered-by."
+            "Pass --a2a, --no-a2a, --capability, --description, --default-project, --answered-by "
+            "or --no-answered-by."
         )
 
     def work(session: Session, admin: AdminCaller) -> tuple[Client, list[str]]:
@@ -231,7 +238,10 @@ def update_agent(tenant: str, agent: str, **options: Any) -> None:
         address = agent.encode(errors="backslashreplace").decode()
         agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
         try:
-            changed = change_agent_and_answerers(session, admin, agent_id, changes)
+            if default_project is not None:
+                changed = set_default_project(session, admin, agent_id, default_project)
+            if changes:
+                changed = change_agent_and_answerers(session, admin, agent_id, changes)
         except NotFound:
             raise NotFound(
                 f"No agent has the ID or name {agent!r}, or the agent was removed. Run "
@@ -242,6 +252,8 @@ def update_agent(tenant: str, agent: str, **options: Any) -> None:
     updated, answerers = run_as_admin(tenant, work)
     data = _serialize_agent(updated) | {"answered_by": answerers}
     text = f"Updated agent {updated.name}. A2A is {'on' if updated.a2a else 'off'}."
+    if default_project is not None:
+        text += f"\nDefault project: {default_project}"
     if answerers:
         text += f"\nAnswered by: {escape_unprintable(', '.join(answerers))}"
     if updated.a2a:

@@ -66,6 +66,12 @@ def test_oldest_of_several_projects_is_the_default(world: World) -> None:
     assert [event["project"] for event in agent.claim()] == ["main", "main"]
 
 
+def test_publishable_project_comes_before_an_older_readable_one(world: World) -> None:
+    agent = world.agent("shop", "worker", ["agent:main:read", *LATER])
+    create(agent, "events", EVENT)
+    assert agent.claim()[0]["project"] == "later"
+
+
 def test_default_grants_no_access_and_does_not_move_after_a_revocation(world: World) -> None:
     agent = regrant(world, world.agent("shop", "worker", MAIN), LATER)
     refused = agent.post("events", EVENT)

@@ -12,7 +12,7 @@ from restante_server.cli.demo import Demo, format_demo_banner
 from tests.docs.command_words import PROGRAMS, assert_parses, find_commands
 from tests.docs.pages import PAGES, ROOT, blocks
 
-MADE = re.compile(r"restante (agent|service) create --tenant (\S+) --name (\S+)")
+MADE = re.compile(r"restante (agent|service) create (?:--tenant (\S+) )?--name (\S+)")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

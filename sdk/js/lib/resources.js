@@ -189,7 +189,7 @@ async function requestInProject(core, method, path, options, { optional, ...requ
 }
 
 async function requestSchedule(core, method, scheduleId, options, body) {
-  const path = `/api/v1/schedules/${segment(scheduleId, "schedule_id")}`;
+  const path = `/api/v1/schedules/${segment(scheduleId, method === "PUT" ? "name" : "schedule_id")}`;
   // A creator that has lost its publish scopes can still read and delete its schedules.
   return requestInProject(core, method, path, options, { body, expects: "schedule_id", optional: body === undefined });
 }

@@ -91,9 +91,21 @@ def test_granting_the_scope_that_an_error_names_fixes_a_running_client(server: S
     with account.client() as client:
         with pytest.raises(InvalidScope) as caught:
             client.memory.put("key", 1)
-        scopes = re.findall(r"`restante agent grant AGENT (\S+)`", str(caught.value))
+        scopes = re.findall(rf"`restante agent grant {account.client_id} (\S+)`", str(caught.value))
         server.administer("PUT", f"agents/{account.client_id}/grants", grants=scopes)
         assert client.memory.put("key", 1).version == 1
+
+
+def test_moved_agent_works_after_its_default_is_changed(server: Server) -> None:
+    account = server.agent("memory")
+    update = ("agent", "update", account.client_id, "--default-project", "another")
+    assert "has no scope" in server.command.run(*update).stderr
+    server.administer("PUT", f"agents/{account.client_id}/grants", grants=["agent:another:memory"])
+    with account.client() as client:
+        with pytest.raises(InvalidScope, match="--default-project"):
+            client.memory.put("key", 1)
+        server.command.run(*update)
+        assert client.memory.put("key", 1).project == "another"
 
 
 def test_error_for_a_members_address_names_question_inboxes(server: Server) -> None:

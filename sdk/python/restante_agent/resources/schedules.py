@@ -53,7 +53,7 @@ class Schedules(Resource[Mode]):
         body = build_body(
             cron=cron, timezone=timezone, coalesce=coalesce, event=publication.as_json()
         )
-        request = Request(method="PUT", path=_schedule_path(name), body=body)
+        request = Request(method="PUT", path=_schedule_path(name, "name"), body=body)
         # The schedule may be in another project now, and a move needs the scopes of both.
         return with_publish_scope(Call(request, build_parser(Schedule)), None)
 
@@ -153,8 +153,8 @@ class Schedules(Resource[Mode]):
         return replace(with_publish_scope(call, project), accepts_read_scope=True)
 
 
-def _schedule_path(schedule_id: str) -> str:
-    return f"{SCHEDULES_PATH}/{quote_segment(schedule_id, 'schedule_id')}"
+def _schedule_path(schedule_id: str, argument: str = "schedule_id") -> str:
+    return f"{SCHEDULES_PATH}/{quote_segment(schedule_id, argument)}"
 
 
 def _patch(schedule_id: str, project: str | None, **fields: Any) -> Call[Schedule]:

@@ -178,6 +178,7 @@ class Receipt(ApiObject):
     event_id: str
     status: str
     recipient_id: str | None = None
+    project: str | None = None
     type: str | None = None
     correlation_id: str | None = None
     hops: int = 0
