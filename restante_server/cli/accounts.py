@@ -249,7 +249,12 @@ def update_agent(tenant: str, agent: str, default_project: str | None, **options
             ) from None
         return changed, list_answerers(session, changed)
 
-    updated, answerers = run_as_admin(tenant, work)
+    _print_updated_agent(*run_as_admin(tenant, work), default_project)
+
+
+def _print_updated_agent(
+    updated: Client, answerers: list[str], default_project: str | None
+) -> None:
     data = _serialize_agent(updated) | {"answered_by": answerers}
     text = f"Updated agent {updated.name}. A2A is {'on' if updated.a2a else 'off'}."
     if default_project is not None:
