@@ -47,6 +47,18 @@ install_server() {
     install -m 644 deploy/systemd/restante.service /etc/systemd/system/
 }
 
+wait_until_ready() {
+    check='import http.client, sys
+server = http.client.HTTPConnection("127.0.0.1", 8000, timeout=5)
+server.request("GET", "/health/ready")
+sys.exit(server.getresponse().status != 200)'
+    for _ in $(seq 60); do
+        python3 -c "$check" 2>/dev/null && return
+        sleep 1
+    done
+    fail "The server did not become ready. See: journalctl -u restante"
+}
+
 [ "$(id -u)" = 0 ] || fail "Run this script as root, with sudo."
 cd "$(dirname "$0")/../.."
 umask 022
@@ -60,8 +72,9 @@ if [ ! -e "$settings" ]; then
         fail "Could not create the database. Start MariaDB, or write $settings for another database."
     create_settings "$1"
 elif [ $# -gt 0 ] && ! grep -qE "^RESTANTE_PUBLIC_URL=.?https://$1['\"]?$" "$settings"; then
-    fail "$settings has another host name than $1. Change RESTANTE_PUBLIC_URL there."
+    fail "$settings has another host name than $1, or none. Set RESTANTE_PUBLIC_URL there."
 fi
+chmod 600 "$settings"
 
 echo "Installing Restante in /opt/restante."
 install_server
@@ -70,4 +83,5 @@ install_server
 systemctl daemon-reload
 systemctl enable --quiet restante
 systemctl restart restante
+wait_until_ready
 echo "Started restante.service. Its settings are in $settings."

@@ -142,3 +142,6 @@ def test_guide_leads_to_a_server_that_survives_an_upgrade_a_restore_and_a_reboot
 
     with boot(root, tmp_path / "second-boot.log") as server:
         assert "order from shop" in server.run(WAIT_FOR_SERVER, RECEIVE)
+        server.run("echo 'A=b&c $d' >> /etc/restante/restante.env", "restante agent list")
+        add_export = "echo 'export A=b' >> /etc/restante/restante.env"
+        assert "without export" in server.run(add_export, "restante agent list", status=1)

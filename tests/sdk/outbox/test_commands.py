@@ -70,6 +70,22 @@ def test_missing_library_names_the_extra(module: str) -> None:
     assert "pip install 'restante-agent[outbox]'" in line
 
 
+def test_replay_corrects_the_recipient_and_keeps_the_payload(
+    outbox: Outbox, make_relay: RelayFactory
+) -> None:
+    order = '{"recipients":["nobody"],"type":"t","payload":{"é":1.10,"id":1152921506151679042}}'
+    outbox.add(order=order, broken="[]")
+    drain(make_relay(outbox))
+    replay = (outbox.url, "replay", "--to", "packer")
+
+    assert run(*replay).exit_code == 2
+    assert run(*replay, "--key", "order", "--key", "broken").exit_code == 2
+    assert run(*replay, "--key", "order").stdout == "Rows queued again: 1.\n"
+    with outbox.engine.connect() as connection:
+        stored = connection.exec_driver_sql("SELECT publication FROM restante_outbox").scalar_one()
+    assert stored == order.replace("nobody", "packer")
+
+
 def test_failed_and_replay(sqlite_outbox: Outbox, make_relay: RelayFactory) -> None:
     url = sqlite_outbox.url
     sqlite_outbox.add(first="not json", second="[]")

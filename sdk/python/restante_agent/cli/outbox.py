@@ -278,14 +278,24 @@ def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
     multiple=True,
     help="Replay only the row with this idempotency key. Can be repeated. Default: all rows.",
 )
-def replay(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
+@click.option(
+    "--to",
+    "recipients",
+    multiple=True,
+    help="Replace the recipients of the rows that --key names. Can be repeated.",
+)
+def replay(
+    *, database_url: str, as_json: bool, keys: tuple[str, ...], recipients: tuple[str, ...]
+) -> None:
     """Queue poison rows again, with their original keys. A relay then publishes them."""
+    if recipients and not keys:
+        raise click.UsageError("--to needs --key, so that no other row changes its recipients.")
     result: dict[str, list[str]] = {"replayed": [], "already_in_outbox": []}
     with _open_database(database_url) as database:
         from restante_agent.outbox import poison
 
         database.require_tables()
-        for key, is_queued in poison.replay(database, keys):
+        for key, is_queued in poison.replay(database, keys, recipients=recipients):
             result["replayed" if is_queued else "already_in_outbox"].append(key)
     if as_json:
         print_json(result)

@@ -97,7 +97,10 @@ class Database:
     def require_tables(self) -> None:
         """Raise ConfigurationError unless `create_tables` has run."""
         if missing := self.find_missing_tables():
-            hint = " (for another schema, add ?schema=NAME)" if self.dialect is POSTGRESQL else ""
+            hint = {
+                POSTGRESQL: " (for another schema, add ?schema=NAME)",
+                SQLITE: " (Flask keeps a relative path in its instance folder)",
+            }.get(self.dialect, "")
             raise DatabaseMisconfigured(
                 f"The table {missing[0]} does not exist in {self.name}. Check the URL{hint}, or "
                 "create the tables with `restante-agent outbox init`."

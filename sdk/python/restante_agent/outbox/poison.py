@@ -8,14 +8,14 @@ Dismissing it sets its `dismissed_at`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import text
 
-from restante_agent._json import escape_controls
+from restante_agent._json import dumps, escape_controls, loads_keeping_numbers
 from restante_agent.errors import ConfigurationError, InsufficientScope, RestanteError
 from restante_agent.outbox.database import Database, InvalidRowText, to_bytes, to_datetime
 from restante_agent.outbox.schema import IS_UNRESOLVED
@@ -123,17 +123,20 @@ def list_poison(
     ]
 
 
-def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str, bool]]:
+def replay(
+    database: Database, keys: Collection[str] = (), *, recipients: Sequence[str] = ()
+) -> Iterator[tuple[str, bool]]:
     """Queue poison rows again with their original keys: all of them, or those with these keys.
 
-    A dismissed row is queued only if `keys` names it.
+    A dismissed row is queued only if `keys` names it. `recipients` replace those of each row.
 
     Yields:
         Each row's key, and whether it was queued. If the application has used the key again, the
         newer row stands, and the older one is only marked.
 
     Raises:
-        ConfigurationError: No poison row has one of the keys. Nothing was replayed.
+        ConfigurationError: No poison row has one of the keys, or a row that should get
+            `recipients` is not a JSON object. Nothing was replayed.
 
     """
     rows, wanted = list_poison(database, include_resolved=bool(keys)), set(keys)
@@ -148,9 +151,13 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
     )
     copy = (
         f"INSERT INTO {database.outbox} (idempotency_key, publication) "
-        f"SELECT idempotency_key, publication FROM {database.poison} WHERE id = :id"
+        f"SELECT idempotency_key, {':publication' if recipients else 'publication'} "
+        f"FROM {database.poison} WHERE id = :id"
     )
     newest = {row.idempotency_key: row for row in rows}
+    readdressed = {
+        key: _readdress(database, newest[key], recipients) for key in wanted or newest if recipients
+    }
     # A key's older rows come last, and then find its newest row in the outbox.
     for row in sorted(rows, key=lambda row: row is not newest[row.idempotency_key]):
         if wanted and row.idempotency_key not in wanted:
@@ -159,8 +166,23 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
             if not connection.execute(text(mark), {"id": row.id}).rowcount:
                 continue
             if is_queued := not connection.execute(text(find), {"id": row.id}).all():
-                connection.execute(text(copy), {"id": row.id})
+                values = {"id": row.id, "publication": readdressed.get(row.idempotency_key)}
+                connection.execute(text(copy), values)
         yield row.idempotency_key, is_queued
+
+
+def _readdress(database: Database, row: PoisonRow, recipients: Sequence[str]) -> str:
+    """Return a poison row's publication with other recipients. Numbers keep their digits."""
+    query = f"SELECT publication FROM {database.poison} WHERE id = :id"
+    try:
+        (stored,) = database.fetch(query, id=row.id)
+        fields = loads_keeping_numbers(stored.publication)
+        return dumps({**fields, "recipients": list(recipients)}).decode()
+    except (InvalidRowText, TypeError, ValueError) as error:
+        raise ConfigurationError(
+            f"The row {row.idempotency_key!r} is not a JSON object, so nothing was changed. "
+            "Enqueue a corrected event with the same key."
+        ) from error
 
 
 def dismiss(database: Database, keys: Collection[str]) -> list[str]:

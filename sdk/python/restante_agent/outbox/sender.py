@@ -121,8 +121,7 @@ _REFUSAL_STATUSES = (400, 403, 413, 422)
 _AMBIGUOUS_ERRORS = (errors.UnexpectedResponse, errors.ServerError, errors.Unreachable)
 """Either an outage or a row's content can cause these errors."""
 _EMPTY_PUBLICATION = (
-    b'{"idempotency_key":"probe","project":"probe","recipients":["probe"],"type":"probe",'
-    b'"payload":{}}'
+    b'{"idempotency_key":"probe","recipients":["probe"],"type":"probe","payload":{}}'
 )
 _EMPTY_PROBE_COUNTS = (3, 4, 5)
 """Several probes rule out a flaky route. Their number varies, because a load balancer that takes
@@ -153,8 +152,8 @@ def send_rows(client: Publisher, rows: Sequence[Row]) -> None:
         client.forget_tokens()
         if isinstance(failure := _probe(client, _EMPTY_PUBLICATION), errors.InsufficientScope):
             raise errors.RestanteError(
-                "The relay's agent or service may not publish in any project. Grant it the scope"
-                " agent:PROJECT:publish or tenant:events:publish."
+                "The relay's agent or service may not publish in any project. Grant an agent the"
+                " scope agent:PROJECT:publish, or use a new service from `restante service create`."
             ) from error
         if failure:
             raise errors.RestanteError(f"A request without any row fails too. {failure}") from error
