@@ -132,12 +132,16 @@ def read_bytes(request: Request, limit: int) -> bytes:
     """
     environ = request.environ
     length = _check_content_length(environ, limit)
+    # Check before reading if possible, because the search for a token consumes a form's body.
+    is_checked = bool(environ.get("CONTENT_TYPE")) and not has_no_body(request)
+    if is_checked:
+        _check_media_type(environ)
     text: bytes | None = environ.get(CONTENT_KEY)
     if text is None:
         text = _read_or_reject(environ, length, limit)
     if len(text) > limit:  # The signature check may have read it under a higher limit.
         raise _too_large(limit)
-    if text:
+    if text and not is_checked:
         _check_media_type(environ)
     return text
 

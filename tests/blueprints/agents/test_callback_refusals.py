@@ -101,8 +101,9 @@ def test_page_shows_only_the_latest_challenge(setup: CallbackSetup) -> None:
 
 
 def test_empty_tab_shows_the_command_and_a_missing_scope(setup: CallbackSetup) -> None:
-    for agent, project in ((setup.agent, "main"), (setup.producer, "PROJECT")):
+    for agent in (setup.agent, setup.producer):
         setup.admin.get(f"/inboxes/{agent.id}/callbacks")
         text = setup.admin.page.text
-        assert f"callback register https://hooks.example.com/hook --project {project}" in text
+        assert "callback register https://hooks.example.com/hook" in text
+        assert "--project" not in text
         assert ("Grant the agent" in text) is (agent is setup.producer)

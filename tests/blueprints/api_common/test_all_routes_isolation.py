@@ -119,6 +119,8 @@ def test_malformed_ids_look_like_unknown_ids(world: World, home: Resources, nons
         for name, ids in with_foreign_ids(route, home.ids, none):
             if "credential" in name or name == "all":
                 continue
+            if (route.method, name) == ("PUT", "schedule_id"):  # Other text names a new schedule.
+                continue
             response = comparable_problem(route.call(home.caller(route), ids))
             other = dict(with_foreign_ids(route, home.ids, absent))[name]
             assert response == comparable_problem(route.call(home.caller(route), other)), (

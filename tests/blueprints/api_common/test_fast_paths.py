@@ -160,7 +160,7 @@ def expanded(body: Any) -> list[Publication]:
     return [
         replace(one, payload=payload, extra_payloads=())
         for one in build_publications(
-            body, _SETTINGS, _AGENT_IDS, path_agent_id=None, traceparent=None
+            body, _SETTINGS, _AGENT_IDS, resolve_project=str, path_agent_id=None, traceparent=None
         )
         for payload in (one.payload, *one.extra_payloads)
     ]

@@ -27,7 +27,7 @@ def pointers(response: Any) -> list[str]:
 @pytest.mark.parametrize(
     "body",
     [
-        b"",
+        b" ",
         b"[]",
         b"null",
         b'"text"',

@@ -91,6 +91,11 @@ def test_scope_error_says_whether_the_scope_is_invalid_or_ungranted(
         else "The scope parameter contains an invalid scope. Use scopes without wildcards, such as "
         "agent:shop:read, separated by single spaces."
     )
+    if ungranted == "agent:p1:publish":  # The agent already knows this project.
+        description = (
+            f"The scope {ungranted} is not granted to this client. Ask an administrator to run "
+            f"`restante agent grant {bob.public_id} {ungranted}`."
+        )
     assert (response.status_code, response.json) == (
         400,
         {"error": "invalid_scope", "error_description": description},

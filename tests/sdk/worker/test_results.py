@@ -140,10 +140,11 @@ def test_python_results_are_stored_or_rejected(
 @pytest.mark.slow
 def test_javascript_results_are_stored_or_rejected(real_server: Server, tmp_path: Path) -> None:
     plain = [0, "", [], False, {}, None, "text", {"answer": "word " * 1800}, nested(MAX_DEPTH)]
-    invalid = ["NaN", "cycle", '"\\ud800"', "new Set([1])", "{a: new Map()}", "1n", "[() => 1]"]
+    invalid = ["NaN", "cycle", '"\\ud800"', "new Set([1])", "{a: new Map()}", "[() => 1]"]
     invalid += ["new Date(NaN)", "new (class { #x = 1 })()", json.dumps(nested(MAX_DEPTH + 1))]
     cases = [
         *((json.dumps(value), value) for value in plain),
+        ("2n ** 63n", 2**63),
         *((source, INVALID) for source in invalid),
         ("undefined", None),
         ("{at: new Date(0), no: undefined}", {"at": "1970-01-01T00:00:00.000Z"}),

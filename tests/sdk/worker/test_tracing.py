@@ -67,7 +67,7 @@ def call_twice(server: FakeServer, tmp_path: Path) -> tuple[str, list[str | None
     def handle(delivery: Delivery) -> None:
         seen.append(delivery.traceparent)
         with suppress(NotFound):  # Only the request matters.
-            client.events.cancel("evt_other", reason="not needed")
+            client.events.cancel("evt_other", reason="not needed", project="demo")
         if len(seen) == 1:
             raise AttemptFailed("later", delay_seconds=0)
 
@@ -109,9 +109,9 @@ def test_call_outside_a_handler_sends_the_current_span(
 ) -> None:
     with Client(server.url, AGENT, SECRET) as client:
         with trace.get_tracer("program").start_as_current_span("work") as span, suppress(NotFound):
-            client.events.cancel("evt_other", reason="not needed")
+            client.events.cancel("evt_other", reason="not needed", project="demo")
         with suppress(NotFound):
-            client.events.cancel("evt_other", reason="not needed")
+            client.events.cancel("evt_other", reason="not needed", project="demo")
     context = span.get_span_context()
     own = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
     assert sent_traceparents(server.inbox, "/cancel") == [own, None]

@@ -145,7 +145,7 @@ def test_one_form_creates_the_agent_and_approves(
         browser.post("/device/approve", form)
         assert browser.heading == "Device approved for triage"
     scopes = poll_device(world, waiting).scopes
-    assert set(map(str, scopes)) == set(verbs("main", "read", "claim", "publish"))
+    assert set(map(str, scopes)) == set(verbs("main", "read", "claim", "publish", "memory"))
 
 
 @pytest.mark.parametrize(

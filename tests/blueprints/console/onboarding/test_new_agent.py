@@ -64,7 +64,7 @@ def test_new_agent_in_a_new_project_gets_a_working_secret(world: World, admin: B
     agent = Caller(
         world.client, variables["RESTANTE_CLIENT_ID"], variables["RESTANTE_CLIENT_SECRET"]
     )
-    scopes = verbs("shop", "read", "claim", "publish")
+    scopes = verbs("shop", "read", "claim", "publish", "memory")
     assert read_grants(world) == set(scopes)
     assert world.narrowed(agent, scopes).claim() == []
     assert "pack, ship" in admin.page.text
@@ -100,7 +100,7 @@ def test_invalid_field_is_named_and_no_project_is_left(
     assert admin.page.form(PATH)["capabilities"] == typed["capabilities"]
     assert (read_grants(world), list_projects(world)) == (None, ["main", "other"])
     assert admin.send(PATH, name="packer", new_project="shop", preset="consumer", capabilities="")
-    assert read_grants(world) == set(verbs("shop", "read", "claim"))
+    assert read_grants(world) == set(verbs("shop", "read", "claim", "memory"))
 
 
 @pytest.mark.parametrize(("kind", "field"), [("agents", "name"), ("projects", "new_project")])
@@ -130,7 +130,7 @@ def test_form_survives_reauthentication(world: World) -> None:
     browser.send("/sign-in/again", link=str(link))
     browser.follow()
     assert browser.submit(PATH).status_code == 200
-    assert read_grants(world) == set(verbs("shop", "read", "claim", "publish"))
+    assert read_grants(world) == set(verbs("shop", "read", "claim", "publish", "memory"))
 
 
 def test_agent_created_for_a_device_can_be_approved(world: World, admin: Browser) -> None:
@@ -140,7 +140,7 @@ def test_agent_created_for_a_device_can_be_approved(world: World, admin: Browser
     admin.send("/device/approve", same="yes", name="packer", scope="agent:shop:claim")
     assert admin.heading == "Device approved for packer"
     assert count_credentials(world) == 0
-    assert read_grants(world) == set(verbs("shop", "read", "claim", "publish"))
+    assert read_grants(world) == set(verbs("shop", "read", "claim", "publish", "memory"))
     assert list(map(str, poll_device(world, login).scopes)) == ["agent:shop:claim"]
     assert ("device.approve", "done") in actions(world)
 
