@@ -94,7 +94,7 @@ def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
 def test_command_wrapper_has_the_user_and_settings_of_the_unit() -> None:
     wrapper = (DEPLOY / "systemd" / "restante").read_text()
     values = unit(DEPLOY / "systemd" / "restante.service")
-    assert f"--reuid {values['Service.User'][0]} " in wrapper
+    assert f" -- {values['Service.User'][0]} " in wrapper
     assert f"export {values['Service.Environment'][0]} " in wrapper
     assert f"\n. {values['Service.EnvironmentFile'][0]}\n" in wrapper
     assert f"{values['Service.ExecStart'][0].split()[0]} " in wrapper
