@@ -96,7 +96,7 @@ def test_command_wrapper_has_the_user_and_settings_of_the_unit() -> None:
     values = unit(DEPLOY / "systemd" / "restante.service")
     assert f" -- {values['Service.User'][0]} " in wrapper
     assert f"export {values['Service.Environment'][0]} " in wrapper
-    assert f"\n. {values['Service.EnvironmentFile'][0]}\n" in wrapper
+    assert f"\ndone <{values['Service.EnvironmentFile'][0]}\n" in wrapper
     assert f"{values['Service.ExecStart'][0].split()[0]} " in wrapper
 
 
