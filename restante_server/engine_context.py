@@ -17,7 +17,7 @@ from restante.context import EngineContext, KeySchedule, Limits
 from restante.coordination.rerouting import update_assignments
 from restante.crypto import derive_key
 from restante.inbox.leasing.in_flight import InFlightEstimator
-from restante.inbox.publishing.capacity import MAX_CACHED_COUNTS
+from restante.inbox.state.capacity import MAX_CACHED_COUNTS
 from restante_server.config import Settings
 
 FOLLOWERS = (update_assignments, update_tasks)

@@ -44,7 +44,7 @@ from restante.egress.connection import (
     create_tls_context,
 )
 from restante.egress.policy import Policy
-from restante.inbox.publishing.presence import PresenceCache
+from restante.inbox.reading.presence import PresenceCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.members.oidc_client import OidcProvider

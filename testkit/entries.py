@@ -6,7 +6,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, Table, insert, select
 
-from restante.inbox.indexes import AT_ONCE
+from restante.inbox.events.indexes import AT_ONCE
 from restante.lifecycle import State
 from restante.models.inbox import InboxEvent, LeaseEntry, OrderingKey, QueueEntry, TimerEntry
 

@@ -19,8 +19,8 @@ from restante.accounts.admin import AdminCaller
 from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.ids import Prefix, decode_id, new_id
-from restante.inbox import cancel, retention, timers
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.publication import Publication, Published
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import (
@@ -32,9 +32,9 @@ from restante.inbox.leasing.settle import (
     settle_many,
     settle_one,
 )
-from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
-from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
+from restante.inbox.reading.read import ReadRequest, ReadResult, read_event, read_page
+from restante.inbox.state import cancel, retention, timers
 from restante.lifecycle import State
 from restante.models.accounts import Client, ClientStatus, GrantedScope, PrincipalKind, Project
 from restante.models.inbox import Inbox, InboxEvent, ScheduledEvent

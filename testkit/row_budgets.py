@@ -15,16 +15,16 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
-from restante.inbox import retention, timers
-from restante.inbox.cancel import cancel_for_removal
+from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.dismiss import SEARCH_LIMITS, dismiss_report
 from restante.inbox.leasing.settle import Ack, Release, Settlement, settle_many
-from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
-from restante.inbox.read import ReadRequest, read_page
-from restante.inbox.stats import load_last_claim, load_stats
+from restante.inbox.reading.event_counts import load_last_claim, load_stats
+from restante.inbox.reading.read import ReadRequest, read_page
+from restante.inbox.state import retention, timers
+from restante.inbox.state.cancel import cancel_for_removal
 from restante.lifecycle import Status
 from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction

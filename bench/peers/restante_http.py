@@ -16,8 +16,8 @@ from bench.harness.databases import NAMES, read_settings
 from bench.harness.servers import RestanteServer
 from bench.peers.base import Handler, Peer, WorkerQueue
 from bench.peers.restante_idle import IdleStreams
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.library import producer_of
-from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.models.inbox import InboxEvent

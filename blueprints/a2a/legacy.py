@@ -15,7 +15,7 @@ from blueprints.api_common.json_rpc import Message
 from restante.a2a.errors import ExtendedCardNotConfigured, InvalidParams
 from restante.a2a.models import TaskState
 from restante.a2a.views import Json
-from restante.inbox.json_text import parse_exactly
+from restante.inbox.events.json_text import parse_exactly
 
 VERSION = "0.3"
 _KINDS = {

@@ -10,7 +10,7 @@ from pydantic import BeforeValidator, Field, ValidationError
 from blueprints.api_common.raw_json import RawJson
 from restante.a2a import models
 from restante.a2a.errors import InvalidParams
-from restante.inbox.json_text import parse_exactly
+from restante.inbox.events.json_text import parse_exactly
 from restante.validation import coerce_whole_float
 
 DEFAULT_PAGE_SIZE = 50

@@ -30,7 +30,7 @@ from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.schemas import AttemptError
 from restante.inbox.leasing.settle import release_consumer
-from restante.inbox.summary import COUNT_CAP
+from restante.inbox.reading.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import format_timestamp
 from restante_server.extensions import app_state

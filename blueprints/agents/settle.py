@@ -57,14 +57,14 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.ids import Prefix, decode_id, encode_id, parse_id
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.runs import RunReport
 from restante.inbox.leasing.ask import ask_and_wait, point_to_ask
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
 from restante.inbox.leasing.schemas import AttemptError, ReportedOutage, ReportedRun
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
-from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace

@@ -30,7 +30,7 @@ from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
 from restante.ids import Prefix, decode_id
-from restante.inbox.summary import InboxSummary, load_initial_state
+from restante.inbox.reading.summary import InboxSummary, load_initial_state
 from restante.notifications.notify import InboxSignal
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction

@@ -29,7 +29,7 @@ from blueprints.producers import schemas as producer_schemas
 from restante.coordination import memory as agent_memory
 from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
 from restante.errors import InboxFull, NotFound, PayloadTooLarge, TurnConflict, ValidationFailed
-from restante.inbox.publishing.publication import Publication, serialize_published
+from restante.inbox.events.publication import Publication, serialize_published
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction

@@ -11,14 +11,14 @@ from sqlalchemy.orm import Session
 from blueprints.api_common.call import NO_STORE, ApiRequest
 from blueprints.api_common.parsing import idempotency_key
 from restante.errors import ValidationFailed
-from restante.inbox.json_text import iter_members
+from restante.inbox.events.json_text import iter_members
+from restante.inbox.events.publication import hash_key
 from restante.inbox.publishing.idempotency import (
     RequestKey,
     replay_or_reserve,
     request_hash,
     store_result,
 )
-from restante.inbox.publishing.publication import hash_key
 
 Result = TypeVar("Result")
 

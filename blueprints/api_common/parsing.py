@@ -26,7 +26,7 @@ from restante.accounts import names
 from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
 from restante.coordination.memory import Precondition
 from restante.errors import PayloadTooLarge, RestanteError, ValidationFailed
-from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
+from restante.inbox.events.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.instrumentation import read_traceparent
 from restante.permissions.scopes import SLUG
 from restante_server.extensions import app_state

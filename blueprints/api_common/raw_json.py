@@ -19,7 +19,7 @@ import orjson
 from pydantic_core import from_json
 
 from restante.errors import PayloadTooLarge
-from restante.inbox.json_text import MAX_DEPTH, STRING, count_values, find_end
+from restante.inbox.events.json_text import MAX_DEPTH, STRING, count_values, find_end
 from restante_server.fairness.scheduler import pace
 
 # All quantifiers are possessive. The text is valid JSON, so backtracking is never needed.

@@ -19,7 +19,7 @@ from blueprints.console.common.cookies import FlashSessionInterface
 from blueprints.console.common.json_viewer import read_json, read_json_string, view_json
 from blueprints.console.common.markdown import render_markdown
 from blueprints.console.tenant import audit
-from restante.inbox.error_text import summarize_error
+from restante.inbox.events.error_text import summarize_error
 from restante.sources.providers import PROVIDERS
 from restante_server.extensions import app_state
 

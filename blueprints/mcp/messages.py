@@ -27,7 +27,7 @@ from blueprints.api_common.json_rpc import (
     parse_body,
     read_message,
 )
-from restante.inbox.json_text import find_end
+from restante.inbox.events.json_text import find_end
 
 CURRENT_VERSION = "2026-07-28"
 BATCH_VERSION = "2025-03-26"

@@ -16,7 +16,7 @@ from blueprints.producers.publish import Presence
 from restante.accounts.grants import list_publishable_projects
 from restante.context import PAGE_EXAMINED
 from restante.errors import LimitReached
-from restante.inbox.publishing import directory
+from restante.inbox.reading import directory
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.questions.inboxes import NoDefaultInbox, prepare_default_inbox
 

@@ -39,13 +39,13 @@ from blueprints.producers.schemas import (
 from restante import errors
 from restante.accounts.names import resolve_agent_id
 from restante.ids import Prefix, decode_id, parse_id
-from restante.inbox.cancel import cancel
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing import publish
-from restante.inbox.publishing.presence import MAX_RECIPIENTS_WITH_PRESENCE
-from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
-from restante.inbox.publishing.receipts import list_receipts as load_receipts
-from restante.inbox.waiting import NoOutcome
+from restante.inbox.reading.presence import MAX_RECIPIENTS_WITH_PRESENCE
+from restante.inbox.reading.receipts import ReceiptQuery, watch_receipt
+from restante.inbox.reading.receipts import list_receipts as load_receipts
+from restante.inbox.state.awaited_events import NoOutcome
+from restante.inbox.state.cancel import cancel
 from restante.lifecycle import CANCEL_REQUESTED
 from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction, TenantScope

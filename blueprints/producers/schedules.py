@@ -27,7 +27,7 @@ from restante.errors import (
     ValidationFailed,
 )
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.models.schedules import Schedule as ScheduleModel
 from restante.permissions.scopes import ScopeAction, TenantScope

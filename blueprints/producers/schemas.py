@@ -22,9 +22,9 @@ from blueprints.api_common.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.inbox.provenance import find_server_type, may_have_server_type
-from restante.inbox.publishing.publication import Publication
-from restante.inbox.titles import MAX_TITLE_LENGTH, TITLE_PATTERN
+from restante.inbox.events.publication import Publication
+from restante.inbox.events.titles import MAX_TITLE_LENGTH, TITLE_PATTERN
+from restante.inbox.publishing.provenance import find_server_type, may_have_server_type
 from restante_server.config import Settings
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace

@@ -19,7 +19,7 @@ from blueprints.api_common.parsing import iter_content
 from blueprints.api_common.problems import BodyTooLarge, MalformedJson
 from restante import errors
 from restante.ids import Prefix, parse_id
-from restante.inbox.publishing.publication import serialize_published
+from restante.inbox.events.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.models.sources import Outcome
 from restante.semaphore import Owner

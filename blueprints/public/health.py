@@ -11,8 +11,8 @@ from blueprints.api_common import ApiResponse
 from blueprints.api_common.auth import public, requires
 from blueprints.api_common.call import NO_STORE
 from restante.errors import CommitsLost, RestanteError
-from restante.inbox.readiness import is_writable
-from restante.inbox.timers import oldest_due
+from restante.inbox.reading.readiness import is_writable
+from restante.inbox.state.timers import oldest_due
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
 from restante_server.extensions import app_state

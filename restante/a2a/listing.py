@@ -14,9 +14,9 @@ from restante.a2a.errors import InvalidParams
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import Task
 from restante.errors import PageTokenInvalid
-from restante.inbox.page_size import fit_page
-from restante.inbox.publishing.publication import hash_key
-from restante.inbox.timers import run_due
+from restante.inbox.events.page_size import fit_page
+from restante.inbox.events.publication import hash_key
+from restante.inbox.state.timers import run_due
 from restante.models.a2a import A2ATask
 from restante.storage import pagination
 

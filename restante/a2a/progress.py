@@ -20,9 +20,9 @@ from restante.a2a.errors import TaskNotCancelable, TaskNotFound
 from restante.a2a.models import AgentMessage, Part, TaskState
 from restante.a2a.results import Outcome, read_result
 from restante.errors import EventFinal
-from restante.inbox import failures, timeline
-from restante.inbox.cancel import withdraw
-from restante.inbox.transitions import Change
+from restante.inbox.events import failures, timeline
+from restante.inbox.state.cancel import withdraw
+from restante.inbox.state.transitions import Change
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.types import not_null

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 from pydantic import ConfigDict, Field, ValidationError, field_validator
 
 from restante.a2a import models
-from restante.inbox.json_text import compile_nested, parse_exactly
+from restante.inbox.events.json_text import compile_nested, parse_exactly
 
 MAX_DATA_DEPTH = 32
 """The levels of nesting that clients can parse. Protobuf stops at 100, and needs three for each."""

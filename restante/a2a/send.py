@@ -18,11 +18,11 @@ from restante.accounts.names import has_no_controls
 from restante.context import context
 from restante.errors import NotFound, PayloadTooLarge
 from restante.ids import Prefix, decode_id, encode_id, new_id
-from restante.inbox.json_text import MAX_DEPTH, find_end
-from restante.inbox.provenance import A2A_REQUEST
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import Publication, Published, hash_key
+from restante.inbox.events.json_text import MAX_DEPTH, find_end
+from restante.inbox.events.publication import Publication, Published, hash_key
+from restante.inbox.publishing.provenance import A2A_REQUEST
 from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.models.a2a import A2AMessage
 from restante.storage.clock import database_now

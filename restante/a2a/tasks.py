@@ -24,9 +24,9 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotFound
 from restante.context import PAGE_BYTES
 from restante.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
-from restante.inbox import ordering
-from restante.inbox.publishing.publication import hash_key
-from restante.inbox.rows import select_by_event_id
+from restante.inbox.events.publication import hash_key
+from restante.inbox.events.rows import select_by_event_id
+from restante.inbox.state import ordering
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
 from restante.models.inbox import InboxEvent
 from restante.notifications.notify import notify_outcome

@@ -12,10 +12,10 @@ from sqlalchemy.orm import Session
 from restante.a2a.agents import Channel
 from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, Task, get_task, load_open_events
-from restante.inbox.answers import build_answered_by
-from restante.inbox.rows import select_by_event_id
-from restante.inbox.timers import run_due
-from restante.inbox.waiting import LOCKED_TIMER_SECONDS
+from restante.inbox.events.answered_by import build_answered_by
+from restante.inbox.events.rows import select_by_event_id
+from restante.inbox.state.awaited_events import LOCKED_TIMER_SECONDS
+from restante.inbox.state.timers import run_due
 from restante.models.a2a import A2AEntry, A2AMessage
 from restante.models.inbox import InboxEvent
 from restante.models.questions import Answer

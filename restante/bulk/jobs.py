@@ -20,7 +20,7 @@ from restante.audit.entries import Action, AuditOutcome
 from restante.bulk.waiting_events import WaitingFilter, select_waiting
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox.publishing.presence import get_presences
+from restante.inbox.reading.presence import get_presences
 from restante.models.accounts import Client, ClientStatus
 from restante.models.audit import AuditEntry
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState

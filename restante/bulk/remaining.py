@@ -17,7 +17,7 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.bulk import jobs
 from restante.ids import Prefix, encode_id
-from restante.inbox.failures import OVERALL_OUTCOME
+from restante.inbox.events.failures import OVERALL_OUTCOME
 from restante.models.bulk import BulkJob, BulkJobItem, JobState
 from restante.models.inbox import EventFailure
 from restante.models.types import Id

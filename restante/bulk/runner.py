@@ -24,9 +24,10 @@ from restante.bulk.jobs import build_end_values
 from restante.bulk.remaining import close_resolved_jobs
 from restante.context import context
 from restante.errors import NotFound, RestanteError
-from restante.inbox import cancel, rows
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events import rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.state import cancel
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState, StopReason
 from restante.models.inbox import EventFailure, InboxEvent

@@ -16,10 +16,10 @@ from restante.accounts.names import derive_unknown_id, resolve_agent_id
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import indexes
-from restante.inbox.envelope import has_field
-from restante.inbox.reports import SERVER_PRODUCER
-from restante.inbox.rows import select_by_event_id
+from restante.inbox.events import indexes
+from restante.inbox.events.envelope import has_field
+from restante.inbox.events.rows import select_by_event_id
+from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.lifecycle import PENDING_STATES, Status
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import (

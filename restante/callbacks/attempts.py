@@ -38,10 +38,10 @@ from restante.callbacks.registration import suspend
 from restante.callbacks.scheduler import IDLE_DELAY, CallbackLease
 from restante.errors import NotFound, StaleClaim, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox.failures import Failure
-from restante.inbox.failures import FailureOutcome as EventOutcome
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.failures import FailureOutcome as EventOutcome
+from restante.inbox.events.timeline import is_erased
 from restante.inbox.leasing.settle import Ack, Release, Renew, Settlement, settle_one
-from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.models.callbacks import (
     Callback,

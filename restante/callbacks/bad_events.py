@@ -21,7 +21,7 @@ from itertools import takewhile
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from restante.inbox import indexes
+from restante.inbox.events import indexes
 from restante.lifecycle import LockedEvent, State
 from restante.models.callbacks import Callback, CallbackFailure
 from restante.models.inbox import Inbox, QueueEntry

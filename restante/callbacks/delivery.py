@@ -36,7 +36,7 @@ from restante.callbacks.signing import Message, WebhookKeys
 from restante.context import context
 from restante.egress.client import EgressResponse
 from restante.ids import Prefix, parse_id
-from restante.inbox import indexes
+from restante.inbox.events import indexes
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent

@@ -22,7 +22,7 @@ from restante.callbacks.scheduler import (
     load_active_agents,
 )
 from restante.ids import Prefix, decode_id
-from restante.inbox.rows import select_by_event_id
+from restante.inbox.events.rows import select_by_event_id
 from restante.lifecycle import State
 from restante.models.accounts import Client
 from restante.models.callbacks import Callback, CallbackAttempt, CallbackStatus, NetworkCause

@@ -26,7 +26,7 @@ from restante.callbacks.signing import Message, WebhookKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, RateLimited
 from restante.ids import Prefix, encode_id, new_id, parse_id
-from restante.inbox.timers import end_retry_delays
+from restante.inbox.state.timers import end_retry_delays
 from restante.models.callbacks import Callback, CallbackStatus, Circuit
 from restante.permissions.roles import Permission
 from restante.storage.clock import database_now, format_timestamp

@@ -13,8 +13,8 @@ from sqlalchemy.orm import Session
 
 from restante.callbacks import delivery, scheduler
 from restante.callbacks.delivery import Delivery
+from restante.inbox.events.rows import select_by_event_id
 from restante.inbox.leasing.settle import Renew, settle_many
-from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import State
 from restante.models.callbacks import CallbackMode, Circuit
 from restante.models.inbox import InboxEvent

@@ -15,8 +15,8 @@ from pydantic import Field, ValidationError
 
 from restante.context import PROGRESS_BYTES
 from restante.egress.client import ParsedResponse
-from restante.inbox.failures import Failure
-from restante.inbox.json_text import MAX_DEPTH, find_end, iter_members
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.json_text import MAX_DEPTH, find_end, iter_members
 from restante.inbox.leasing.schemas import AttemptError, ReportedOutage, ReportedRun
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.validation import StrictModel

@@ -34,7 +34,7 @@ from restante.egress.policy import Policy, check_url
 from restante.egress.url import Target, parse_url
 from restante.errors import CallbackConflict, CallbackRefused, NotFound
 from restante.ids import new_id
-from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
+from restante.inbox.state.reports import SERVER_PRODUCER, append_before_commit, build_server_event
 from restante.models.callbacks import (
     Callback,
     CallbackAttempt,

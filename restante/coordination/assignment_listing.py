@@ -13,8 +13,8 @@ from restante.accounts.admin import AdminCaller
 from restante.coordination.assignments import select_assignments
 from restante.coordination.routing import list_decisions
 from restante.ids import Prefix, encode_id
-from restante.inbox import rows
-from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.events import rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.models.coordination import Assignment, AssignmentEvent, AssignmentState
 from restante.permissions.roles import Permission

@@ -26,15 +26,15 @@ from restante.coordination.routing import (
 )
 from restante.errors import EventFinal, NotFound
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox import reports, waiting
-from restante.inbox.cancel import withdraw
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.provenance import WORK_ASSIGNMENT, check_payload_type
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.publication import Publication, hash_key
+from restante.inbox.events.rows import get_event
 from restante.inbox.publishing.hops import LOOP_REASON, check_hops, load_parents
-from restante.inbox.publishing.publication import Publication, hash_key
+from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, check_payload_type
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
-from restante.inbox.rows import get_event
+from restante.inbox.state import awaited_events, reports
+from restante.inbox.state.cancel import withdraw
 from restante.lifecycle import CANCEL_REQUESTED, State
 from restante.models.coordination import (
     Assignment,
@@ -172,7 +172,7 @@ def get_assignment(session: Session, caller: Principal, assignment_id: bytes | N
 
 def watch_assignment(
     session: Session, caller: Principal, assignment_id: bytes | None
-) -> waiting.NoOutcome | None:
+) -> awaited_events.NoOutcome | None:
     """Return None if an assignment has left the state `assigned`. Raises NotFound.
 
     Otherwise, arrange that its end sends a notification with its id and `OUTCOME`. Subscribe to
@@ -183,12 +183,12 @@ def watch_assignment(
         return None
     event = get_event(session, not_null(row.event_id), without=CONTENT_COLUMNS)
     now = database_now(session)
-    if recheck := waiting.run_timer_if_due(session, event, now):
+    if recheck := awaited_events.run_timer_if_due(session, event, now):
         return recheck
     # This waits for a transaction that is ending the assignment, and then matches no row.
     if not row.awaited and not change_rows(session, _update_unchanged(row).values(awaited=True)):
-        return waiting.NoOutcome(0)
-    return waiting.recheck_at_timer(event, now)
+        return awaited_events.NoOutcome(0)
+    return awaited_events.recheck_at_timer(event, now)
 
 
 def _update_unchanged(row: Assignment) -> Update:

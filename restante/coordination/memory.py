@@ -22,11 +22,11 @@ from sqlalchemy.orm import Session
 from restante import errors
 from restante.accounts import caps
 from restante.accounts.names import has_no_controls
-from restante.inbox.json_text import parse_exactly
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import Publication, hash_key
+from restante.inbox.events.json_text import parse_exactly
+from restante.inbox.events.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
 from restante.inbox.publishing.recipients import check_recipients
+from restante.inbox.state.append import lock_inboxes
 from restante.models.accounts import PrincipalKind
 from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.principal import CachedProject, Principal

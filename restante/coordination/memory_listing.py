@@ -11,7 +11,7 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
-from restante.inbox.publishing.publication import hash_key
+from restante.inbox.events.publication import hash_key
 from restante.models.accounts import Client
 from restante.models.coordination import MemoryEntry
 from restante.permissions.roles import Permission

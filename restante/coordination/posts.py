@@ -13,9 +13,9 @@ from sqlalchemy.orm import Session
 from restante.coordination.rooms import get_room, lock_room, member_ids
 from restante.errors import PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id, new_id
-from restante.inbox.json_text import check_depth
-from restante.inbox.page_size import fit_page, iter_sizes, stored_size
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.json_text import check_depth
+from restante.inbox.events.page_size import fit_page, iter_sizes, stored_size
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.models.accounts import PrincipalKind
 from restante.models.coordination import Room, RoomMember, RoomPost

@@ -21,10 +21,11 @@ from restante.coordination.assignments import (
     link_event,
     send_end_report,
 )
-from restante.inbox import failures, locks, transitions
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events import failures
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
-from restante.inbox.reports import append_before_commit, build_server_event
+from restante.inbox.state import locks, transitions
+from restante.inbox.state.append import lock_inboxes
+from restante.inbox.state.reports import append_before_commit, build_server_event
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger, has_passed
 from restante.models.accounts import Project
 from restante.models.coordination import Assignment, AssignmentEvent, AssignmentState

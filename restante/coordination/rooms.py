@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session, joinedload
 from restante.accounts import caps
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import new_id
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.models.accounts import PrincipalKind
 from restante.models.coordination import Room, RoomMember, RoomPost

@@ -17,11 +17,11 @@ from sqlalchemy import delete, func, insert, select
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, encode_id
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.capacity import Backlog, BacklogKind, has_room
-from restante.inbox.publishing.presence import get_recipient_presences
 from restante.inbox.publishing.recipients import get_inbox_limit
-from restante.inbox.reports import count_follow_ups
+from restante.inbox.reading.presence import get_recipient_presences
+from restante.inbox.state.append import lock_inboxes
+from restante.inbox.state.capacity import Backlog, BacklogKind, has_room
+from restante.inbox.state.reports import count_follow_ups
 from restante.models.accounts import Client, GrantedScope
 from restante.models.coordination import AssignmentRouting, AssignmentSticky, RoutingPolicy
 from restante.models.inbox import Inbox, Presence

@@ -16,7 +16,7 @@ from restante.coordination.assignments import list_open_assignments
 from restante.coordination.memory import StoredEntry
 from restante.coordination.memory_changes import get_revision_range, read_memory_page
 from restante.ids import Prefix, encode_id
-from restante.inbox.summary import refresh_summary
+from restante.inbox.reading.summary import refresh_summary
 from restante.models.types import not_null
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction

@@ -18,11 +18,11 @@ from sqlalchemy.orm import Session
 from restante import errors as engine_errors
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.ids import Prefix, encode_id
-from restante.inbox.delays import delay_error
+from restante.inbox.events.delays import delay_error
+from restante.inbox.events.publication import Publication, Published, enumerate_publications
 from restante.inbox.leasing import settle
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.report_locks import lock_inboxes_first
-from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, load_recipients
 from restante.permissions.principal import Principal

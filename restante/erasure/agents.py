@@ -25,9 +25,9 @@ from restante.erasure.copies import load_orphaned_notices
 from restante.erasure.events import erase
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, PublicIdProperty, encode_id
-from restante.inbox import rows
-from restante.inbox.cancel import cancel_for_removal
-from restante.inbox.reports import SERVER_PRODUCER
+from restante.inbox.events import rows
+from restante.inbox.state.cancel import cancel_for_removal
+from restante.inbox.state.reports import SERVER_PRODUCER
 from restante.models.a2a import A2ATask
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.auth import Credential, DeviceAuthorization, Login

@@ -15,11 +15,12 @@ from restante.a2a.tasks import lock_events
 from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox import ordering, rows, timeline
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import hash_key
-from restante.inbox.reports import SERVER_PRODUCER, read_recipient
+from restante.inbox.events import rows, timeline
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.publication import hash_key
+from restante.inbox.state import ordering
+from restante.inbox.state.append import lock_inboxes
+from restante.inbox.state.reports import SERVER_PRODUCER, read_recipient
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.coordination import Assignment, AssignmentEvent
 from restante.models.inbox import (

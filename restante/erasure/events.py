@@ -23,21 +23,12 @@ from restante.coordination.assignments import OPEN_STATES
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import (
-    asks,
-    failures,
-    lapses,
-    locks,
-    ordering,
-    reports,
-    rows,
-    timeline,
-    transitions,
-)
-from restante.inbox.failures import Failure
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.publication import hash_key
-from restante.inbox.timeline import TimelineEntry, TimelineKind
+from restante.inbox.events import failures, lapses, rows, timeline
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.publication import hash_key
+from restante.inbox.events.timeline import TimelineEntry, TimelineKind
+from restante.inbox.state import locks, ordering, reports, saved_questions, transitions
 from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status, Trigger, effective_state
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
 from restante.models.bulk import BulkJob, BulkJobItem
@@ -139,7 +130,7 @@ def erase(
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
     event_id = event.event_id
     _erase_content(session, event, payload=None)
-    asks.erase_question(session, event)
+    saved_questions.erase_question(session, event)
     session.execute(delete(Answer).where(Answer.event_id == event_id))
     if event.state not in FINAL_STATES:
         locked = locks.lock_by_id(session, [event_id])

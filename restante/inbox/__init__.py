@@ -13,8 +13,8 @@ To learn the code, read `restante.lifecycle`, then `publishing.publish`, `leasin
 `leasing.settle` and `transitions`.
 """
 
+from restante.inbox.events.publication import Publication, Published
 from restante.inbox.publishing.library import Message, message, producer_of, publish
-from restante.inbox.publishing.publication import Publication, Published
 from restante.storage.transaction import RetryTransaction
 
 __all__ = [

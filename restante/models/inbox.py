@@ -108,7 +108,7 @@ class InboxEvent(Model):
         # Lists a tenant's newest events.
         Index(None, "tenant_id", "available_at", "event_id"),
         # No index has a column that changes. The next three tables take the place of such indexes, and
-        # restante/inbox/indexes.py writes them.
+        # restante/inbox/events/indexes.py writes them.
     )
 
 

@@ -13,7 +13,8 @@ from sqlalchemy.orm import QueryableAttribute, Session
 
 from restante.callbacks import delivery
 from restante.callbacks.approval import RECHALLENGE_INTERVAL
-from restante.inbox import indexes, locks, transitions
+from restante.inbox.events import indexes
+from restante.inbox.state import locks, transitions
 from restante.lifecycle import State, Trigger
 from restante.member_notifications.notifier import MAX_BACKOFF
 from restante.models.accounts import HOUR, Client

@@ -16,7 +16,7 @@ from restante.auth.signatures.signing_keys import revoke_all_keys
 from restante.bulk.jobs import insert_job
 from restante.callbacks.registration import remove_agent_callbacks
 from restante.coordination.offboarding import release_rooms
-from restante.inbox.offboarding import close_inbox
+from restante.inbox.state.offboarding import close_inbox
 from restante.lifecycle import RECIPIENT_REMOVED
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.bulk import BulkAction

@@ -24,7 +24,7 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
 from restante.ids import new_id
-from restante.inbox import indexes
+from restante.inbox.events import indexes
 from restante.lifecycle import State
 from restante.models.auth import (
     DEVICE,

@@ -12,7 +12,7 @@ from datetime import datetime
 from sqlalchemy import Table, func, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.timers import oldest_due
+from restante.inbox.state.timers import oldest_due
 from restante.models.bulk import BulkJob
 from restante.models.callbacks import Callback
 from restante.models.coordination import Assignment

@@ -19,11 +19,12 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import RestanteError
 from restante.ids import Prefix, decode_id, encode_id, new_id
-from restante.inbox import failures, ordering, rows, transitions
-from restante.inbox.envelope import EventOptions
-from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
-from restante.inbox.publishing.publication import NewEvent, hash_key
-from restante.inbox.retries import load_policy
+from restante.inbox.events import failures, rows
+from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.publication import NewEvent, hash_key
+from restante.inbox.events.retries import load_policy
+from restante.inbox.state import ordering, transitions
+from restante.inbox.state.append import LockedInboxRow, append, lock_inboxes
 from restante.lifecycle import Trigger, has_passed
 from restante.models.accounts import Client
 from restante.permissions.roles import PermissionDenied

@@ -17,8 +17,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
-from restante.inbox.error_masks import mask_variables
-from restante.inbox.error_text import clean_error, summarize_error
+from restante.inbox.events.error_masks import mask_variables
+from restante.inbox.events.error_text import clean_error, summarize_error
 from restante.models.inbox import EventFailure
 from restante.models.types import AnySelect
 from restante.permissions.roles import Permission

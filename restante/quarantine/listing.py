@@ -14,9 +14,9 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.context import PAGE_BYTES
 from restante.ids import Prefix, encode_id
-from restante.inbox import failures
-from restante.inbox.envelope import serialize_event
-from restante.inbox.rows import join_content, select_by_event_id
+from restante.inbox.events import failures
+from restante.inbox.events.envelope import serialize_event
+from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.lifecycle import State
 from restante.models.inbox import EventContent, EventFailure, InboxEvent
 from restante.models.types import AnySelect

@@ -6,9 +6,10 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
-from restante.inbox import failures, locks, ordering, rows, transitions
-from restante.inbox.envelope import reset_hops
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events import failures, rows
+from restante.inbox.events.envelope import reset_hops
+from restante.inbox.state import locks, ordering, transitions
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State, Trigger
 from restante.models.accounts import Client
 from restante.storage.numbering import count_positions, load_numbering

@@ -15,9 +15,10 @@ from restante.accounts.projects import can_receive
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused
 from restante.ids import Prefix, encode_id, new_id
-from restante.inbox import retention, rows, timeline
-from restante.inbox.provenance import WORK_ASSIGNMENT
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events import rows, timeline
+from restante.inbox.publishing.provenance import WORK_ASSIGNMENT
+from restante.inbox.state import retention
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction

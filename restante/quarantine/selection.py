@@ -17,9 +17,9 @@ from sqlalchemy import ColumnElement, false, select
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.inbox.failures import OVERALL_OUTCOME
-from restante.inbox.indexes import without_index
-from restante.inbox.ordering import select_open_positions
+from restante.inbox.events.failures import OVERALL_OUTCOME
+from restante.inbox.events.indexes import without_index
+from restante.inbox.state.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.models.accounts import Client
 from restante.models.inbox import EventFailure, Inbox, InboxEvent, OrderingKey

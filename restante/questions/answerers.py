@@ -20,7 +20,7 @@ from restante.accounts.projects import load_projects
 from restante.accounts.throttle import notify_agent
 from restante.audit.entries import MAX_REASON_CHARACTERS, Action
 from restante.errors import ValidationFailed
-from restante.inbox import indexes
+from restante.inbox.events import indexes
 from restante.inbox.leasing.settle import Release, settle_many
 from restante.members import accounts
 from restante.members.answered_inboxes import add_answerer, remove_answerer

@@ -24,15 +24,16 @@ from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.inbox import locks, retention, rows, timeline, timers, transitions
-from restante.inbox.answers import build_answered_by
-from restante.inbox.json_text import MAX_DEPTH, find_end
-from restante.inbox.kept_payloads import load_kept_payload
+from restante.inbox.events import rows, timeline
+from restante.inbox.events.answered_by import build_answered_by
+from restante.inbox.events.json_text import MAX_DEPTH, find_end
+from restante.inbox.events.kept_payloads import load_kept_payload
+from restante.inbox.events.page_size import CONTENT_COLUMNS
 from restante.inbox.leasing.report_locks import find_report_inbox
 from restante.inbox.leasing.settle import Ack, settle_one
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.follow_ups import get_conversation_id
+from restante.inbox.state import locks, retention, timers, transitions
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
 from restante.models.accounts import Client, ClientStatus
 from restante.models.members import Member

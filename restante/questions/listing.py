@@ -16,10 +16,11 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import indexes, retention, rows
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.summary import SummaryQuery, refresh_summaries
-from restante.inbox.titles import name_event
+from restante.inbox.events import indexes, rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.titles import name_event
+from restante.inbox.reading.summary import SummaryQuery, refresh_summaries
+from restante.inbox.state import retention
 from restante.lifecycle import State, effective_state
 from restante.models.accounts import Client, ClientStatus, Project
 from restante.models.audit import AuditEntry

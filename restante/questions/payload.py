@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any
 
 from restante.errors import ValidationFailed
-from restante.inbox.json_text import JsonMember, iter_members
+from restante.inbox.events.json_text import JsonMember, iter_members
 from restante.questions.tool_calls import MAX_TARGET_LENGTH, ToolCall
 
 MAX_SUMMARY_LENGTH = 200

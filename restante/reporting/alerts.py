@@ -25,10 +25,10 @@ from restante.callbacks import callbacks
 from restante.callbacks.health import UnhealthyCallbacks, list_unhealthy
 from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
-from restante.inbox.indexes import AT_ONCE, select_events, select_in_states
+from restante.inbox.events.indexes import AT_ONCE, select_events, select_in_states
 from restante.inbox.leasing.claim_order import select_claimable
-from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
-from restante.inbox.stuck_events import StuckEvent, list_stuck_events
+from restante.inbox.reading.stuck_events import StuckEvent, list_stuck_events
+from restante.inbox.state.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.lifecycle import ClaimEnd, State, Status
 from restante.models.accounts import Client, ClientStatus
 from restante.models.auth import Login

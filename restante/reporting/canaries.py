@@ -12,8 +12,8 @@ from restante.accounts.admin import AdminCaller
 from restante.bulk.runner import CANARY_TIMEOUT
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox import rows
-from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.events import rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.bulk import BulkJob
 from restante.models.inbox import EventFailure

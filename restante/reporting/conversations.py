@@ -21,10 +21,10 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import failures, rows
-from restante.inbox.answers import AnsweredBy, build_answered_by, load_answers
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.publication import hash_key
+from restante.inbox.events import failures, rows
+from restante.inbox.events.answered_by import AnsweredBy, build_answered_by, load_answers
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.publication import hash_key
 from restante.lifecycle import Status
 from restante.models.inbox import EventCorrelation, EventFailure
 from restante.permissions.roles import Permission

@@ -21,10 +21,11 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import failures, retention, rows, timeline
-from restante.inbox.answers import AnsweredBy, load_answered_by
-from restante.inbox.kept_payloads import load_kept_payload, load_kept_payloads
+from restante.inbox.events import failures, rows, timeline
+from restante.inbox.events.answered_by import AnsweredBy, load_answered_by
+from restante.inbox.events.kept_payloads import load_kept_payload, load_kept_payloads
 from restante.inbox.publishing.follow_ups import get_conversation_id
+from restante.inbox.state import retention
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.models.inbox import EventFailure
 from restante.models.sources import Scheme

@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from sqlalchemy import ColumnElement, Table, case, select
 
-from restante.inbox.envelope import has_field
-from restante.inbox.indexes import is_event_of
-from restante.inbox.publishing.publication import hash_key
+from restante.inbox.events.envelope import has_field
+from restante.inbox.events.indexes import is_event_of
+from restante.inbox.events.publication import hash_key
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.models.inbox import EventContent, EventFailure, InboxEvent, ScheduledEvent
 

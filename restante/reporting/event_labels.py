@@ -12,10 +12,10 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, decode_id
-from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id
-from restante.inbox.runs import ClaimReport, load_runs
-from restante.inbox.timeline import TimelineKind
-from restante.inbox.titles import name_event
+from restante.inbox.events.rows import iter_envelopes, join_content, select_by_event_id
+from restante.inbox.events.runs import ClaimReport, load_runs
+from restante.inbox.events.timeline import TimelineKind
+from restante.inbox.events.titles import name_event
 from restante.lifecycle import SUPERSEDED
 from restante.models.inbox import EventContent, EventHistory, InboxEvent
 

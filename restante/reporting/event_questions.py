@@ -11,8 +11,8 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, decode_id
-from restante.inbox import rows
-from restante.inbox.answers import load_answers
+from restante.inbox.events import rows
+from restante.inbox.events.answered_by import load_answers
 from restante.models.accounts import Client
 from restante.models.inbox import ArchivedEvent, InboxEvent
 from restante.models.questions import Answer

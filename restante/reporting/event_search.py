@@ -15,10 +15,10 @@ from sqlalchemy import Subquery, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.inbox import indexes
-from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.publishing.publication import hash_key
-from restante.inbox.rows import join_content, select_by_event_id
+from restante.inbox.events import indexes
+from restante.inbox.events.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.events.publication import hash_key
+from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
 from restante.models.inbox import (
     EventContent,

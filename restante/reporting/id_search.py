@@ -12,8 +12,8 @@ from sqlalchemy.orm import QueryableAttribute, Session
 from restante.accounts.admin import AdminCaller
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.rows import get_tenant_event
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.rows import get_tenant_event
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.accounts import Client, PrincipalKind, Project, Tenant
 from restante.models.audit import AuditEntry

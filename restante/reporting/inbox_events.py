@@ -13,10 +13,10 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
 from restante.ids import Prefix, encode_id
-from restante.inbox import indexes
+from restante.inbox.events import indexes
+from restante.inbox.events.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.events.rows import join_content, select_by_pk
 from restante.inbox.leasing.claim_id import claimed_by
-from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.rows import join_content, select_by_pk
 from restante.lifecycle import (
     FINAL_STATUSES,
     STATUS_BY_STATE,

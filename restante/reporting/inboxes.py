@@ -35,11 +35,11 @@ from restante.accounts.grants import has_grant, load_grants_by_principal
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.ids import Prefix, parse_id
-from restante.inbox.indexes import select_in_states
-from restante.inbox.outages import MAX_REPORT_GAP
-from restante.inbox.publishing.capacity import select_inbox_limit
-from restante.inbox.publishing.presence import has_active_callback
-from restante.inbox.stats import oldest_pending_at
+from restante.inbox.events.indexes import select_in_states
+from restante.inbox.reading.event_counts import oldest_pending_at
+from restante.inbox.reading.presence import has_active_callback
+from restante.inbox.state.capacity import select_inbox_limit
+from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.lifecycle import PENDING_STATES, State, Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.models.callbacks import Callback

@@ -8,7 +8,7 @@ import unicodedata
 from functools import cache
 
 from restante.accounts.redaction import MARK, RedactedJson, iter_token_paths, split_pointer
-from restante.inbox.json_text import count_values
+from restante.inbox.events.json_text import count_values
 
 # The cost of each kind of work, as the number of bytes of plain text that take as long to search.
 VALUE_COST = 64

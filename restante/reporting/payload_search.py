@@ -19,8 +19,8 @@ from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id
-from restante.inbox.page_size import fit_page
-from restante.inbox.rows import join_content, select_by_event_id
+from restante.inbox.events.page_size import fit_page
+from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, InboxEvent, KeptPayload, ScheduledEvent
 from restante.permissions.roles import Permission

@@ -12,8 +12,8 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import load_redacted_paths
 from restante.ids import Prefix, encode_id
-from restante.inbox.publishing.publication import hash_key
-from restante.inbox.rows import join_content
+from restante.inbox.events.publication import hash_key
+from restante.inbox.events.rows import join_content
 from restante.lifecycle import Status
 from restante.models.inbox import EventContent, EventCorrelation, InboxEvent, ScheduledEvent
 from restante.permissions.roles import Permission

@@ -12,9 +12,9 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
-from restante.inbox.failures import LEASE_EXPIRED
-from restante.inbox.outages import LONG_OUTAGE
-from restante.inbox.stuck_events import StuckEvent
+from restante.inbox.events.failures import LEASE_EXPIRED
+from restante.inbox.reading.stuck_events import StuckEvent
+from restante.inbox.state.outages import LONG_OUTAGE
 from restante.lifecycle import ENDED_STATES, Status
 from restante.models.accounts import ClientStatus
 from restante.models.coordination import Assignment, AssignmentState

@@ -14,8 +14,8 @@ from restante.accounts.clients import load_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
 from restante.auth.credentials import load_usable_credentials
-from restante.inbox import failures, rows
-from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.events import failures, rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
 from restante.models.accounts import Client, PrincipalKind
 from restante.models.inbox import InboxEvent, OrderingKey
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes

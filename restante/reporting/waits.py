@@ -23,12 +23,12 @@ from restante.callbacks.scheduler import (
     load_active_agents,
 )
 from restante.ids import Prefix, parse_id
-from restante.inbox import indexes, rows
-from restante.inbox.outages import MAX_REPORT_GAP
-from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.publishing.receipts import Receipt, get_receipt
-from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
-from restante.inbox.timers import run_due
+from restante.inbox.events import indexes, rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.reading.receipts import Receipt, get_receipt
+from restante.inbox.reading.summary import InboxSummary, SummaryQuery, refresh_summaries
+from restante.inbox.state.outages import MAX_REPORT_GAP
+from restante.inbox.state.timers import run_due
 from restante.lifecycle import PENDING_STATES, State, Status, awaits_answer, effective_state
 from restante.models.accounts import Client, ClientStatus
 from restante.models.callbacks import Callback, CallbackMode, CallbackStatus

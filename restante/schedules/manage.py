@@ -28,9 +28,9 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.ids import Prefix, decode_id, encode_id, new_id
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.members import build_producer
-from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
 from restante.members.accounts import get_member
 from restante.models.accounts import ClientStatus, PrincipalKind, Project

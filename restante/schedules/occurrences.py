@@ -25,10 +25,10 @@ from restante import errors
 from restante.audit.chain import record
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
 from restante.ids import Prefix, encode_id
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
+from restante.inbox.events.titles import make_title
 from restante.inbox.publishing.publish import publish, write_events
-from restante.inbox.titles import make_title
+from restante.inbox.state.append import lock_inboxes
 from restante.instrumentation import EngineMetric, record_metric
 from restante.models.schedules import Schedule
 from restante.schedules.cron import Recurrence

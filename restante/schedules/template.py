@@ -7,7 +7,7 @@ from typing import Any
 import orjson
 from sqlalchemy import Row
 
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
 from restante.models.schedules import Schedule
 
 _PLAIN_FIELDS = (

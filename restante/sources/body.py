@@ -22,7 +22,7 @@ import orjson
 from jsonpointer import JsonPointer, JsonPointerException
 
 from restante.accounts.redaction import iter_token_paths
-from restante.inbox.json_text import MAX_DEPTH, find_end
+from restante.inbox.events.json_text import MAX_DEPTH, find_end
 
 MAX_BODY_BYTES = 25 * 1024 * 1024
 """GitHub sends up to 25 MB, which is the most of any supported provider."""

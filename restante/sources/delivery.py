@@ -12,7 +12,7 @@ from hashlib import sha256
 
 from restante.accounts.names import has_no_controls
 from restante.accounts.redaction import is_redacted
-from restante.inbox.titles import make_title
+from restante.inbox.events.titles import make_title
 from restante.models.sources import BOT_DETAIL, OWN_MESSAGE_DETAIL, Scheme, Source
 from restante.sources.body import DeliveryBody
 from restante.sources.places import Headers, list_pointers, read_first

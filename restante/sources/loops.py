@@ -18,11 +18,11 @@ import orjson
 from sqlalchemy.orm import Session
 
 from restante.context import context
-from restante.inbox.deliver_now import deliver_scheduled
+from restante.inbox.events.publication import Publication, Published
+from restante.inbox.events.rows import select_by_event_id
 from restante.inbox.publishing.idempotency import lock_value, store_result
-from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
-from restante.inbox.rows import select_by_event_id
+from restante.inbox.state.deliver_now import deliver_scheduled
 from restante.lifecycle import State
 from restante.models.inbox import EventRun, InboxEvent
 from restante.permissions.principal import Principal

@@ -20,16 +20,16 @@ from sqlalchemy.orm import Session
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
 from restante.ids import Prefix, parse_id
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events.publication import Publication, Published
 from restante.inbox.publishing.idempotency import (
     lock_value,
     reserve_if_later,
     reserve_if_unused,
     store_result,
 )
-from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
+from restante.inbox.state.append import lock_inboxes
 from restante.models.accounts import PrincipalKind
 from restante.models.sources import STALE_DETAIL, Outcome, Scheme, Source
 from restante.permissions.principal import Principal

@@ -21,7 +21,7 @@ from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.members.accounts import create_member, get_member_by_email
 from restante.members.links import create_link

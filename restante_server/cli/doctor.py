@@ -30,7 +30,7 @@ from restante.auth.server_keys import ServerKeys
 from restante.crypto import DecryptionFailed
 from restante.egress.policy import parse_allowlist
 from restante.errors import NotFound, Overloaded
-from restante.inbox.timers import oldest_due
+from restante.inbox.state.timers import oldest_due
 from restante.members.oidc_client import OidcProvider, ProviderFailed
 from restante.models.auth import KeyPurpose
 from restante.models.inbox import Inbox

@@ -23,7 +23,7 @@ from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest, JobPreview
 from restante.errors import NotFound, ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.inbox.error_text import summarize_error
+from restante.inbox.events.error_text import summarize_error
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.models.members import Role

@@ -18,7 +18,7 @@ from restante.bulk import runner
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
-from restante.inbox.timers import due_inboxes, run_due
+from restante.inbox.state.timers import due_inboxes, run_due
 from restante.notifications.notify import InboxSignal
 from restante.notifications.presence import PresenceBuffer, write_presence, write_refusals
 from restante.notifications.tailer import sweep_inboxes

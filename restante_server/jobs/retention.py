@@ -13,8 +13,8 @@ from restante.coordination.memory_changes import (
     delete_tombstones,
 )
 from restante.errors import RestanteError
-from restante.inbox import retention
-from restante.inbox.archive import BATCH_SIZE, prune_archive
+from restante.inbox.events.archive_pruning import BATCH_SIZE, prune_archive
+from restante.inbox.state import retention
 from restante_server.jobs.base import Job, JobResult, log_failure
 
 INBOXES_PER_PASS = 50

@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from restante.callbacks.relay import Relay
-from restante.inbox.timers import DUE_TIMERS
+from restante.inbox.state.timers import DUE_TIMERS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.models.accounts import Client

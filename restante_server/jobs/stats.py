@@ -18,7 +18,7 @@ from functools import partial
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, encode_id
-from restante.inbox.timers import oldest_due
+from restante.inbox.state.timers import oldest_due
 from restante.notifications.notify import record_change
 from restante.notifications.tailer import load_last_id
 from restante.reporting.stats import samples

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from restante.errors import OutcomeUnknown, Overloaded, StaleClaim
+from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.settle import Ack, Release
-from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import CachedProject, Principal

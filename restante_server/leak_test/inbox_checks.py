@@ -7,9 +7,9 @@ from datetime import timedelta
 from typing import Any
 
 from restante.errors import StaleClaim
-from restante.inbox import retention, timers
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.settle import Ack, Release
+from restante.inbox.state import retention, timers
 from restante.notifications.tailer import NotificationPruner
 from restante.quarantine import redrive
 from restante_server.jobs.base import Job

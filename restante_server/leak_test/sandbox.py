@@ -18,11 +18,11 @@ from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.errors import RestanteError
 from restante.ids import Prefix, decode_id
+from restante.inbox.events.publication import Publication, Published
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Settlement, SettleResult, settle_one
-from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
-from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
+from restante.inbox.reading.read import ReadRequest, ReadResult, read_event, read_page
 from restante.models.accounts import PrincipalKind, Tenant
 from restante.models.inbox import InboxEvent
 from restante.models.members import Member

@@ -143,7 +143,7 @@ def test_interrupted_doctor_deletes_its_rows(
     [
         ("start", "app.create_app"),
         ("token", "restante.auth.server_keys.TokenKeys.issue"),
-        ("publish", "restante.inbox.publishing.publication.Publication.envelope"),
+        ("publish", "restante.inbox.events.publication.Publication.envelope"),
         ("claim", "restante.inbox.leasing.claim._grant_leases"),
         ("ack", "restante.inbox.leasing.settle._describe_ack"),
     ],

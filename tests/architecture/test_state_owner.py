@@ -18,8 +18,8 @@ WRITE = re.compile(
     re.IGNORECASE,
 )
 OWNERS = {
-    "restante/inbox/transitions.py",
-    "restante/inbox/publishing/append.py",
+    "restante/inbox/state/transitions.py",
+    "restante/inbox/state/append.py",
     "restante/inbox/publishing/publish.py",
     # It tries invalid rows, to prove that the schema rejects them.
     "restante_server/leak_test/schema_checks.py",
@@ -27,11 +27,11 @@ OWNERS = {
 OTHER_COLUMNS = {
     "restante/erasure/agents.py": "the ordering key",
     "restante/erasure/events.py": "the content and the ordering key",
-    "restante/inbox/deliver_now.py": "the time of a scheduled event",
+    "restante/inbox/state/deliver_now.py": "the time of a scheduled event",
     "restante/inbox/leasing/settle.py": "the end of a renewed lease",
     "restante/inbox/publishing/supersede.py": "superseded",
-    "restante/inbox/rows.py": "none: it defines update_by_pk",
-    "restante/inbox/waiting.py": "the options of a scheduled event",
+    "restante/inbox/events/rows.py": "none: it defines update_by_pk",
+    "restante/inbox/state/awaited_events.py": "the options of a scheduled event",
     "restante/operations/restore.py": "generations and the ends of leases",
 }
 """The other modules that write to the event tables, and what they write."""

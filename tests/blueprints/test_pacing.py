@@ -16,7 +16,7 @@ from blueprints.console.inboxes import listing
 from restante.auth.authenticator import CallerChanged
 from restante.errors import Overloaded
 from restante.ids import Prefix, decode_id
-from restante.inbox.publishing import presence
+from restante.inbox.reading import presence
 from restante.models.inbox import Inbox
 from restante.quarantine.selection import select_by_ids
 from restante.reporting import inboxes

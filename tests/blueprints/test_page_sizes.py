@@ -10,7 +10,7 @@ from sqlalchemy import event
 
 from restante.context import PAGE_BYTES
 from restante.ids import Prefix, decode_id
-from restante.inbox import retention, timers
+from restante.inbox.state import retention, timers
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World
 

@@ -18,7 +18,7 @@ from uuid import uuid4
 import psutil
 from sqlalchemy import select
 
-from restante.inbox import timers
+from restante.inbox.state import timers
 from restante.members.accounts import get_member_by_email
 from restante.members.links import create_link
 from restante.models.inbox import EventHistory

@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import Table, select
 from sqlalchemy.orm import Session
 
-from restante.inbox.publishing.receipts import get_receipt
+from restante.inbox.reading.receipts import get_receipt
 from restante.lifecycle import State
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.coordination import Assignment

@@ -25,18 +25,18 @@ from restante.coordination.memory import Delete, KeyWrite, Merge, Put
 from restante.coordination.turn import Turn, take_turn
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
-from restante.inbox.cancel import cancel
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
 from restante.inbox.leasing.resume import ClaimRuns, report_overdue_quarantines, resume_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, release_consumer
-from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
-from restante.inbox.read import ReadRequest, read_page
-from restante.inbox.stats import load_stats
+from restante.inbox.reading.event_counts import load_stats
+from restante.inbox.reading.read import ReadRequest, read_page
+from restante.inbox.state.cancel import cancel
 from restante.models.accounts import ClientStatus, PrincipalKind, Project
 from restante.models.bulk import BulkAction
 from restante.models.coordination import RoutingPolicy
@@ -195,7 +195,7 @@ class Driver:
         held = {self.ids[name]: generation for name, generation in request.held.items()}
         failed = {self.ids[name]: Failure("failed", REASON) for name in request.failed}
         runs = ClaimRuns(held, [self.ids[name] for name in request.running], failed)
-        with patch("restante.inbox.lapses.MAX_RETURNED_ATTEMPTS", MAX_RETURNED_ATTEMPTS):
+        with patch("restante.inbox.events.lapses.MAX_RETURNED_ATTEMPTS", MAX_RETURNED_ATTEMPTS):
             result = self._run(resume_claim, self.agents[agent], self._build_options(request), runs)
         return [self._receive(agent, orjson.loads(event)) for event in result.events]
 

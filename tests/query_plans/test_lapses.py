@@ -6,10 +6,10 @@ from functools import partial
 
 import pytest
 
-from restante.inbox.cancel import cancel_for_removal
-from restante.inbox.lapses import is_unreported
+from restante.inbox.events.lapses import is_unreported
 from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.leasing.settle import release_consumer
+from restante.inbox.state.cancel import cancel_for_removal
 from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, Event, pass_time
 from testkit.large_inbox import Amounts, fill

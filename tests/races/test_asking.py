@@ -9,7 +9,7 @@ import pytest
 
 from restante.errors import EventFinal
 from restante.ids import Prefix, encode_id
-from restante.inbox import transitions
+from restante.inbox.state import transitions
 from restante.lifecycle import State
 from testkit.factories import AgentInbox, Event, Tenant
 from tests.races.players import Player, at_once, stop_before

@@ -7,7 +7,7 @@ import pytest
 from restante.coordination.turn import Turn, take_turn
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import Postponed
 from testkit.factories import AgentInbox, Event, Tenant

@@ -14,8 +14,8 @@ from sqlalchemy.orm import Session
 from restante.errors import IdempotencyInFlight, OutcomeUnknown
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject
-from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publish import publish_requests
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict

@@ -6,8 +6,8 @@ import pytest
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from restante.inbox import outages
 from restante.inbox.leasing.settle import Release, Renew, settle_one
+from restante.inbox.state import outages
 from restante.models.inbox import InboxOutage
 from restante.storage.transaction import retry_count
 from testkit.factories import AgentInbox, Event

@@ -10,7 +10,7 @@ import pytest
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import EventFinal
-from restante.inbox.cancel import withdraw
+from restante.inbox.state.cancel import withdraw
 from restante.lifecycle import State
 from restante.members.accounts import create_member
 from restante.models.members import Member, Role

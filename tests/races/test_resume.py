@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from restante.inbox import ordering
+from restante.inbox.state import ordering
 from restante.lifecycle import State
 from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status

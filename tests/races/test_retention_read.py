@@ -6,7 +6,7 @@ import orjson
 import pytest
 
 from restante.errors import CursorGone
-from restante.inbox import read
+from restante.inbox.reading import read
 from restante.lifecycle import State
 from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player, stop_after, stop_before

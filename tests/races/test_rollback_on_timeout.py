@@ -12,10 +12,10 @@ from dataclasses import replace
 import pytest
 from sqlalchemy.orm import Session
 
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events.publication import hash_key
 from restante.inbox.publishing.idempotency import RequestKey, replay_or_reserve, store_result
-from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.publish import publish_requests, write_events
+from restante.inbox.state.append import lock_inboxes
 from restante.models.base import metadata
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database, RetryTransaction

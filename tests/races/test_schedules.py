@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.state.append import lock_inboxes
 from restante.models.accounts import ClientStatus
 from restante.operations.offboarding import set_status
 from restante.permissions.scopes import TenantScope

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from restante.errors import StaleClaim
-from restante.inbox import timers
 from restante.inbox.leasing.settle import Reject, settle_one
+from restante.inbox.state import timers
 from restante.lifecycle import State
 from testkit.factories import AgentInbox, Event
 from tests.races.players import Player, stop_before

@@ -15,11 +15,12 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.erasure.events import erase
-from restante.inbox import publish, retention, timers
+from restante.inbox import publish
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Renew
 from restante.inbox.publishing.publish import publish_requests
-from restante.inbox.summary import MIN_TIMER_POLL_MS
+from restante.inbox.reading.summary import MIN_TIMER_POLL_MS
+from restante.inbox.state import retention, timers
 from restante.lifecycle import State
 from restante.operations.restore import restore_inboxes
 from restante.reporting.alerts import load_near_expiries

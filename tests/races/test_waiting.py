@@ -13,8 +13,8 @@ from sqlalchemy.orm import Session
 from restante.coordination.assignments import AssignmentRequest, assign, watch_assignment
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Reject, settle_one
-from restante.inbox.publishing.receipts import watch_receipt
-from restante.inbox.waiting import NoOutcome
+from restante.inbox.reading.receipts import watch_receipt
+from restante.inbox.state.awaited_events import NoOutcome
 from restante.models.notifications import Notification
 from restante.storage.transaction import Database
 from restante_server.engine_context import FOLLOWERS

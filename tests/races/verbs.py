@@ -12,16 +12,16 @@ from restante.accounts.admin import AdminCaller
 from restante.accounts.clients import get_client
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.ids import Prefix, decode_id
-from restante.inbox import cancel, retention, timers
-from restante.inbox.deliver_now import deliver_now
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.member_release import release_leases
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
-from restante.inbox.read import ReadRequest, read_page
+from restante.inbox.reading.read import ReadRequest, read_page
+from restante.inbox.state import cancel, retention, timers
+from restante.inbox.state.deliver_now import deliver_now
 from restante.models.accounts import PrincipalKind
 from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction

@@ -18,21 +18,12 @@ from typing import Any
 import pytest
 
 from restante import lifecycle
-from restante.inbox import cancel, ordering, retention, timers, transitions
 from restante.inbox.leasing import claim, commit, fence, settle
+from restante.inbox.state import cancel, ordering, retention, timers, transitions
 from restante.quarantine import redrive
 from testkit.factories import make_tenant
 from tests.restante import test_combined_features
 from tests.restante.event_states import create_event_in_every_state
-from tests.restante.inbox import (
-    test_cancel,
-    test_member_actions,
-    test_ordering_key,
-    test_rechecks_under_lock,
-    test_reports,
-    test_retention,
-    test_timers,
-)
 from tests.restante.inbox.leasing import (
     test_ack,
     test_ask,
@@ -44,6 +35,15 @@ from tests.restante.inbox.leasing import (
     test_renew,
     test_resume,
     test_settle_many,
+)
+from tests.restante.inbox.state import (
+    test_cancel,
+    test_member_actions,
+    test_ordering_key,
+    test_rechecks_under_lock,
+    test_reports,
+    test_retention,
+    test_timers,
 )
 from tests.restante.mutants import in_place_of, mutants
 from tests.restante.quarantine import test_redrive

@@ -11,7 +11,7 @@ from sqlalchemy import Engine, delete, text, update
 
 from restante import lifecycle
 from restante.accounts.tenants import create_tenant
-from restante.inbox import retention
+from restante.inbox.state import retention
 from restante.lifecycle import State
 from restante.models.accounts import Tenant
 from restante.models.inbox import InboxEvent

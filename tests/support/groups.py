@@ -7,11 +7,11 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
+from restante.inbox.events.publication import hash_key
 from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.exchange import ExchangeRequest
 from restante.inbox.leasing.settle import Settlement
 from restante.inbox.publishing.idempotency import RequestKey, request_hash
-from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.publish import PublishRequest
 from restante.permissions.scopes import ScopeAction
 from testkit.factories import AgentInbox

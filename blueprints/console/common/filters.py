@@ -12,7 +12,7 @@ from itertools import groupby, pairwise
 from markupsafe import Markup, escape
 
 from restante.ids import Prefix, decode_id
-from restante.inbox.error_text import clean_error, parse_error
+from restante.inbox.events.error_text import clean_error, parse_error
 
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3

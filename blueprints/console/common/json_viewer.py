@@ -15,7 +15,7 @@ from markupsafe import Markup
 
 from blueprints.console.common.filters import escape_invisible, plural, untrusted_block
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
-from restante.inbox.json_text import count_values
+from restante.inbox.events.json_text import count_values
 
 MAX_RAW_BYTES = 256 * 1024
 """The raw view shows this much. Longer JSON can be downloaded."""

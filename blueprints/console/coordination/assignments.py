@@ -14,7 +14,7 @@ from restante.coordination.assignment_listing import STATE_ORDER, list_assignmen
 from restante.coordination.assignments import OPEN_STATES, cancel_assignment
 from restante.errors import EventFinal
 from restante.ids import Prefix, decode_id
-from restante.inbox.publishing.presence import get_presence
+from restante.inbox.reading.presence import get_presence
 from restante.lifecycle import Status
 from restante.models.coordination import AssignmentState
 from restante.permissions.roles import Permission

@@ -21,9 +21,9 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused
 from restante.ids import Prefix, decode_id
-from restante.inbox.cancel import cancel_as_admin
-from restante.inbox.event_chain import load_chain
-from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
+from restante.inbox.publishing.provenance import WORK_ASSIGNMENT, is_server_type
+from restante.inbox.reading.event_chain import load_chain
+from restante.inbox.state.cancel import cancel_as_admin
 from restante.lifecycle import FINAL_STATUSES, Status
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import COUNT_CAP, count_quarantined

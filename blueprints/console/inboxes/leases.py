@@ -17,8 +17,8 @@ from blueprints.console.common.filters import plural
 from blueprints.console.common.forms import InvalidInput
 from blueprints.console.inboxes.agent import load_inbox
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.deliver_now import deliver_now, retry_failed
 from restante.inbox.leasing.member_release import MAX_LEASES, release_leases
+from restante.inbox.state.deliver_now import deliver_now, retry_failed
 from restante.lifecycle import Status
 from restante.models.accounts import Client
 from restante.permissions.roles import Permission

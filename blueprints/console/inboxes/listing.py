@@ -20,8 +20,8 @@ from blueprints.console.common.responses import CSV_MEDIA_TYPE, attachment, form
 from blueprints.console.inboxes.agent import render_agent_page
 from restante.accounts.agents import pause_agent, pause_agents
 from restante.audit.entries import Action
-from restante.inbox.deliver_now import load_failed_claims
-from restante.inbox.runs import list_costs
+from restante.inbox.events.runs import list_costs
+from restante.inbox.state.deliver_now import load_failed_claims
 from restante.lifecycle import Status
 from restante.models.accounts import Client, ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status

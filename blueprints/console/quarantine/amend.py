@@ -20,7 +20,7 @@ from restante.accounts.admin import AdminCaller
 from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.inbox.json_text import MAX_DEPTH, NESTED
+from restante.inbox.events.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
 from restante.models.bulk import BulkAction
 from restante.permissions.roles import Permission

@@ -21,10 +21,10 @@ from blueprints.mcp.tools.results import LeaseList, Result
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.ids import Prefix, decode_id
-from restante.inbox import reports
-from restante.inbox.json_text import iter_members
+from restante.inbox.events.json_text import iter_members
 from restante.inbox.leasing.lookup import get_claim
-from restante.inbox.publishing.receipts import get_receipt_with_cause
+from restante.inbox.reading.receipts import get_receipt_with_cause
+from restante.inbox.state import reports
 
 Event = dict[str, Any]
 """An event as the API returns it. Its payload, progress and answer are `orjson.Fragment` values."""

@@ -39,9 +39,9 @@ from restante.coordination.routing import list_peers
 from restante.errors import InsufficientScope, NotFound, OutcomeUnknown, Overloaded, RestanteError
 from restante.ids import Prefix, decode_id
 from restante.inbox.leasing.dismiss import dismiss_report
-from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
+from restante.inbox.publishing.provenance import WORK_ASSIGNMENT
 from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 

@@ -17,8 +17,8 @@ from blueprints.mcp.tools.leases import load_event, using_lease
 from blueprints.mcp.tools.publishing import Message, build_publication, explain_loop
 from blueprints.mcp.tools.results import Result
 from restante.errors import IdempotencyKeyReused, TurnConflict, VersionConflict
-from restante.inbox.error_text import shorten_error
-from restante.inbox.failures import MAX_MESSAGE_LENGTH
+from restante.inbox.events.error_text import shorten_error
+from restante.inbox.events.failures import MAX_MESSAGE_LENGTH
 
 MAX_TURN_ITEMS = 100
 """The number of events, and of memory keys, that one result can list."""

@@ -15,13 +15,13 @@ from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError, ValidationFailed
 from restante.ids import Prefix, encode_id
-from restante.inbox import asks, retention, transitions
-from restante.inbox.envelope import EventOptions
+from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.publication import Publication
 from restante.inbox.leasing import fence
 from restante.inbox.leasing.settle import Release, SettleResult, settle_one
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch, write_batches
+from restante.inbox.state import retention, saved_questions, transitions
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State, check_fence
 from restante.models.types import not_null
 from restante.permissions.principal import Principal
@@ -59,7 +59,7 @@ def ask_and_wait(
     release = replace(release, question_id=question.event_id)
     result = settle_one(session, agent, release, replay=replay)
     if result.get("question_id") == encode_id(Prefix.EVENT, question.event_id):
-        asks.save_question(session, event.row, question.payload)
+        saved_questions.save_question(session, event.row, question.payload)
         write_batches(session, [batch], lock_inboxes(session, [question.recipient_id]))
         if question.quarantined:  # It has too many hops.
             transitions.end_wait(session, question.event_id, question.envelope, State.QUARANTINED)

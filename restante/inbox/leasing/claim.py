@@ -16,16 +16,22 @@ from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.errors import CursorGone
-from restante.inbox import timeline
+from restante.inbox.events import timeline
+from restante.inbox.events.page_size import ITEM_OVERHEAD_BYTES, fit_page, stored_size
+from restante.inbox.events.rows import is_listed
+from restante.inbox.events.timeline import TimelineEntry, TimelineKind
 from restante.inbox.leasing import claim_id as claim_ids
 from restante.inbox.leasing.claim_order import ClaimQuery, lock_last, lock_next
 from restante.inbox.leasing.in_flight import summarize_for_claims
 from restante.inbox.leasing.prefetch import trim_prefetched
-from restante.inbox.page_size import ITEM_OVERHEAD_BYTES, fit_page, stored_size
-from restante.inbox.rows import is_listed
-from restante.inbox.summary import COUNT_CAP, InboxSummary, SummaryQuery, check_cursor, next_poll_ms
-from restante.inbox.timeline import TimelineEntry, TimelineKind
-from restante.inbox.transitions import Change, NewLease, change_states
+from restante.inbox.reading.summary import (
+    COUNT_CAP,
+    InboxSummary,
+    SummaryQuery,
+    check_cursor,
+    next_poll_ms,
+)
+from restante.inbox.state.transitions import Change, NewLease, change_states
 from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.models.inbox import EventContent

@@ -22,9 +22,9 @@ from sqlalchemy import ColumnElement, LargeBinary, bindparam, cast, delete, sele
 from sqlalchemy.orm import Session
 
 from restante.ids import new_id
-from restante.inbox import indexes
-from restante.inbox.envelope import serialize_event, timestamp_json
-from restante.inbox.page_size import fit_page, stored_size
+from restante.inbox.events import indexes
+from restante.inbox.events.envelope import serialize_event, timestamp_json
+from restante.inbox.events.page_size import fit_page, stored_size
 from restante.lifecycle import LockedEvent, State
 from restante.models.inbox import ClaimRecord, EventContent, InboxEvent, LeaseEntry
 from restante.models.types import AnySelect

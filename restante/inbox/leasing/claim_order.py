@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from restante.inbox import indexes, locks
-from restante.inbox.rows import IS_LISTED, select_by_pk
+from restante.inbox.events import indexes
+from restante.inbox.events.rows import IS_LISTED, select_by_pk
+from restante.inbox.state import locks
 from restante.lifecycle import LockedEvent, State
 from restante.models.inbox import InboxEvent, QueueEntry
 from restante.models.types import AnySelect

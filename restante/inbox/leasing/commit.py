@@ -13,11 +13,12 @@ from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
-from restante.inbox import indexes, locks, transitions
-from restante.inbox.kept_payloads import keep_payloads
+from restante.inbox.events import indexes
+from restante.inbox.events.kept_payloads import keep_payloads
 from restante.inbox.leasing.report_locks import lock_inboxes_first
-from restante.inbox.stats import iter_ranks
-from restante.inbox.summary import check_cursor, refresh_summary
+from restante.inbox.reading.event_counts import iter_ranks
+from restante.inbox.reading.summary import check_cursor, refresh_summary
+from restante.inbox.state import locks, transitions
 from restante.lifecycle import TRANSITIONS, Trigger
 from restante.models.inbox import InboxEvent, QueueEntry
 from restante.permissions.principal import CachedProject, Principal

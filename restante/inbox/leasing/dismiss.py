@@ -8,8 +8,9 @@ import orjson
 from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
-from restante.inbox import indexes, locks, reports, rows
+from restante.inbox.events import indexes, rows
 from restante.inbox.leasing.commit import complete_unclaimed
+from restante.inbox.state import locks, reports
 from restante.lifecycle import State
 from restante.models.inbox import EventContent, QueueEntry
 from restante.permissions.principal import Principal

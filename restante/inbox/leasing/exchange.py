@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult, serve_claims
 from restante.inbox.leasing.settle import SettleBatch, Settlement, SettleOutcome, settle_batches
-from restante.inbox.reports import write_follow_ups
+from restante.inbox.state.reports import write_follow_ups
 from restante.permissions.principal import Principal
 from restante.storage.group_commit import Postponed
 

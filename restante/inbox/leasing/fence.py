@@ -15,9 +15,10 @@ from sqlalchemy import bindparam, case, exists, or_
 from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
-from restante.inbox import locks, ordering, rows
-from restante.inbox.indexes import without_index
-from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.inbox.events import rows
+from restante.inbox.events.indexes import without_index
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.state import locks, ordering
 from restante.lifecycle import ClaimEnd, LockedEvent, State
 from restante.models.inbox import EventContent, InboxEvent, InboxOutage
 from restante.permissions.principal import Principal

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from restante.cache import LRUCache
 from restante.context import context
-from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
+from restante.inbox.reading.summary import InboxSummary, SummaryQuery, refresh_summaries
 
 ESTIMATE_TTL_SECONDS = 1.0
 SAFETY_FACTOR = 8

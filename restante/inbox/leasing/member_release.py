@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Action
 from restante.ids import Prefix, encode_id
-from restante.inbox import locks, transitions
+from restante.inbox.state import locks, transitions
 from restante.lifecycle import Trigger, check_fence
 from restante.models.accounts import Client
 from restante.permissions.roles import Permission

@@ -15,10 +15,10 @@ from sqlalchemy import bindparam
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id
-from restante.inbox.envelope import EventOptions
-from restante.inbox.indexes import without_index
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.rows import join_content, select_by_event_id
+from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.indexes import without_index
+from restante.inbox.events.rows import join_content, select_by_event_id
+from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import LockedEvent, State, Status
 from restante.models.inbox import EventContent, InboxEvent
 from restante.storage.statements import CompiledStatement

@@ -16,16 +16,17 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from restante.context import MAX_CLAIM_SECONDS, context
-from restante.inbox import failures, indexes, lapses, locks, ordering, reports, rows, transitions
-from restante.inbox.cancel import cancel_waiting
-from restante.inbox.lapses import Lapse
+from restante.inbox.events import failures, indexes, lapses, rows
+from restante.inbox.events.lapses import Lapse
+from restante.inbox.events.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import load_live_events
-from restante.inbox.locks import LockedEvents
-from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.summary import SummaryQuery, refresh_summaries
-from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
-from restante.inbox.transitions import Change, NewLease
+from restante.inbox.reading.summary import SummaryQuery, refresh_summaries
+from restante.inbox.state import locks, ordering, reports, transitions
+from restante.inbox.state.append import lock_inboxes
+from restante.inbox.state.cancel import cancel_waiting
+from restante.inbox.state.locks import LockedEvents
+from restante.inbox.state.transitions import Change, NewLease
 from restante.lifecycle import ATTEMPTS_EXHAUSTED, LockedEvent, State, Trigger, has_passed
 from restante.models.inbox import EventCopy, InboxEvent, LeaseEntry
 from restante.models.types import not_null

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, Field
 from pydantic_core import PydanticCustomError
 
-from restante.inbox.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
+from restante.inbox.events.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
 from restante.validation import JSON_INT, StrictModel
 
 

@@ -18,17 +18,18 @@ from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
 from restante.ids import Prefix, encode_id
-from restante.inbox import indexes, lapses, ordering, outages, rows, timeline, timers, transitions
-from restante.inbox.answers import AnsweredBy
-from restante.inbox.delays import delay_error
-from restante.inbox.failures import Failure, FailureOutcome
-from restante.inbox.kept_payloads import keep_payloads
+from restante.inbox.events import indexes, lapses, rows, timeline
+from restante.inbox.events.answered_by import AnsweredBy
+from restante.inbox.events.delays import delay_error
+from restante.inbox.events.failures import Failure, FailureOutcome
+from restante.inbox.events.kept_payloads import keep_payloads
+from restante.inbox.events.publication import Publication
+from restante.inbox.events.runs import ClaimReport, RunReport, save_runs
 from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
-from restante.inbox.locks import LockedEvents
-from restante.inbox.publishing.publication import Publication
-from restante.inbox.runs import ClaimReport, RunReport, save_runs
-from restante.inbox.transitions import Change
+from restante.inbox.state import ordering, outages, timers, transitions
+from restante.inbox.state.locks import LockedEvents
+from restante.inbox.state.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
 from restante.models.inbox import EventContent, InboxEvent, LeaseEntry

@@ -16,9 +16,9 @@ from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import rows
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.publication import hash_key
+from restante.inbox.events import rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.publication import hash_key
 from restante.models.inbox import EventCorrelation
 
 ASK_PREFIX = "ask_"

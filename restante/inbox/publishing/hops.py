@@ -16,10 +16,10 @@ from sqlalchemy import bindparam, select, union_all
 from sqlalchemy.orm import Session
 
 from restante.ids import Prefix, decode_id
-from restante.inbox.failures import Failure, FailureOutcome
+from restante.inbox.events.failures import Failure, FailureOutcome
+from restante.inbox.events.publication import NewEvent, Publication, hash_key
+from restante.inbox.events.rows import join_content, select_by_event_id
 from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, load_conversations
-from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
-from restante.inbox.rows import join_content, select_by_event_id
 from restante.models.accounts import PrincipalKind
 from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent, ScheduledEvent
 from restante.permissions.principal import CachedProject, Principal

@@ -26,9 +26,9 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound, ValidationFailed
-from restante.inbox import rows
-from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.publishing.publication import (
+from restante.inbox.events import rows
+from restante.inbox.events.page_size import CONTENT_COLUMNS
+from restante.inbox.events.publication import (
     NewEvent,
     Publication,
     Published,

@@ -22,11 +22,11 @@ from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.ids import Prefix, decode_id
-from restante.inbox.json_text import check_depth
-from restante.inbox.publishing.publication import Publication, Published
+from restante.inbox.events.json_text import check_depth
+from restante.inbox.events.publication import Publication, Published
+from restante.inbox.events.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
-from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.models.accounts import Client
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import DEFAULT_PROJECT, SLUG

@@ -13,11 +13,11 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox import rows, timeline
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.events import rows, timeline
+from restante.inbox.events.publication import Published
 from restante.inbox.publishing.library import message
-from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.state.append import lock_inboxes
 from restante.models.accounts import PrincipalKind
 from restante.models.inbox import EventCopy
 from restante.permissions.principal import Principal

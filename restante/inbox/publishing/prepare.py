@@ -11,17 +11,17 @@ from typing import NamedTuple
 from sqlalchemy.orm import Session
 
 from restante.ids import new_ids
-from restante.inbox import provenance, retries
-from restante.inbox.delays import validate_times
-from restante.inbox.failures import Failure
-from restante.inbox.publishing import idempotency
-from restante.inbox.publishing.hops import Parents, check_hops, load_parents
-from restante.inbox.publishing.publication import (
+from restante.inbox.events import retries
+from restante.inbox.events.delays import validate_times
+from restante.inbox.events.failures import Failure
+from restante.inbox.events.publication import (
     NewEvent,
     Publication,
     Published,
     enumerate_publications,
 )
+from restante.inbox.publishing import idempotency, provenance
+from restante.inbox.publishing.hops import Parents, check_hops, load_parents
 from restante.inbox.publishing.recipients import Recipients, authorize_project
 from restante.lifecycle import State
 from restante.models.accounts import PrincipalKind

@@ -20,25 +20,26 @@ from typing import Any, NamedTuple
 from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
-from restante.inbox import failures, ordering, timers
-from restante.inbox.envelope import read_type_and_sender
-from restante.inbox.publishing import capacity, idempotency, prepare, supersede
-from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
-from restante.inbox.publishing.hops import LOOP_REASON
-from restante.inbox.publishing.idempotency import KeyedResult, RequestKey, StoredResults
-from restante.inbox.publishing.publication import (
+from restante.inbox.events import failures
+from restante.inbox.events.envelope import read_type_and_sender
+from restante.inbox.events.publication import (
     SCHEDULED_FIELDS,
     NewEvent,
     Publication,
     Published,
     serialize_published,
 )
+from restante.inbox.publishing import idempotency, prepare, supersede
+from restante.inbox.publishing.hops import LOOP_REASON
+from restante.inbox.publishing.idempotency import KeyedResult, RequestKey, StoredResults
 from restante.inbox.publishing.recipients import (
     Recipients,
     check_recipients,
     load_recipients,
     report_addresses_as_given,
 )
+from restante.inbox.state import capacity, ordering, timers
+from restante.inbox.state.append import LockedInboxRow, append, lock_inboxes
 from restante.lifecycle import State
 from restante.models.inbox import EventCorrelation, ScheduledEvent
 from restante.notifications.notify import record_change

@@ -20,7 +20,7 @@ from restante.accounts.projects import map_receiving_scopes
 from restante.context import context
 from restante.errors import RecipientRefused, RestanteError, TurnConflict, ValidationFailed
 from restante.ids import Prefix, decode_id, encode_id
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
 from restante.members.answered_inboxes import APPROVALS
 from restante.models.accounts import Client, GrantedScope, Tenant
 from restante.permissions.principal import CachedProject, Principal

@@ -20,9 +20,10 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
-from restante.inbox import locks, ordering, rows, transitions
-from restante.inbox.envelope import EventOptions
-from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.events import rows
+from restante.inbox.events.envelope import EventOptions
+from restante.inbox.events.publication import NewEvent
+from restante.inbox.state import locks, ordering, transitions
 from restante.lifecycle import (
     FINAL_STATES,
     SUPERSEDED,

@@ -28,7 +28,7 @@ from sqlalchemy import (
 from sqlalchemy.orm import Session
 
 from restante.ids import not_self_test
-from restante.inbox.indexes import SCHEDULED_INDEX_HINT, is_event_of
+from restante.inbox.events.indexes import SCHEDULED_INDEX_HINT, is_event_of
 from restante.lifecycle import PENDING_STATES, State
 from restante.models.accounts import Project, Tenant
 from restante.models.inbox import Inbox, InboxEvent, LeaseEntry, QueueEntry, ScheduledEvent

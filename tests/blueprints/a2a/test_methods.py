@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from restante.inbox import page_size
+from restante.inbox.events import page_size
 from tests.blueprints.support.a2a import (
     ASK_FOR_INPUT,
     A2AClient,

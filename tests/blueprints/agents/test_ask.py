@@ -9,8 +9,8 @@ import pytest
 from restante import lifecycle
 from restante.context import PAGE_BYTES
 from restante.ids import Prefix, parse_id
-from restante.inbox import timers
-from restante.inbox.timeline import MAX_TIMELINE_ENTRIES
+from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
+from restante.inbox.state import timers
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.administration import administrator, change, faults
 from tests.blueprints.support.asks import (

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 from blueprints.agents import claim
 from blueprints.api_common.admission import SETTLEMENT_ENDPOINTS
 from restante.ids import Prefix, decode_id
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.state.append import lock_inboxes
 from restante.models.inbox import OrderingKey
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.semaphore import FairSemaphore, Owner

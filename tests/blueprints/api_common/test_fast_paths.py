@@ -22,10 +22,10 @@ from blueprints.producers.schemas import (
     build_publications,
 )
 from restante.errors import ValidationFailed
-from restante.inbox.envelope import serialize_event
-from restante.inbox.json_text import iter_members
+from restante.inbox.events.envelope import serialize_event
+from restante.inbox.events.json_text import iter_members
+from restante.inbox.events.publication import Publication
 from restante.inbox.leasing.claim_id import serialize_claimed_event
-from restante.inbox.publishing.publication import Publication
 from restante.lifecycle import STATUS_BY_STATE, State
 from tests.support.json_texts import OBJECTS, SCALARS, TEXT, VALUES, arrays, padded
 

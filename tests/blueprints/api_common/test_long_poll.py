@@ -16,8 +16,8 @@ from werkzeug.test import TestResponse
 
 from blueprints.api_common import long_polling
 from restante.ids import Prefix, decode_id
-from restante.inbox import read
 from restante.inbox.leasing import claim
+from restante.inbox.reading import read
 from restante.models.accounts import GrantedScope
 from restante.models.auth import Credential
 from restante.notifications.hub import Subscription

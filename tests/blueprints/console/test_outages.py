@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from restante.inbox.outages import MAX_REPORT_GAP
+from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.models.members import Role
 from restante.reporting import alerts
 from tests.blueprints.admin.test_erasure import erase

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from restante.inbox.json_text import MAX_DEPTH
+from restante.inbox.events.json_text import MAX_DEPTH
 from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases import TestDatabase

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from restante.inbox.publishing import directory
+from restante.inbox.reading import directory
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.world import Caller, World, verbs
 

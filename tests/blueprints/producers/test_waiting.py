@@ -13,7 +13,7 @@ import pytest
 from sqlalchemy import func, select
 
 from restante.ids import Prefix, decode_id
-from restante.inbox import retention, timers
+from restante.inbox.state import retention, timers
 from restante.models.notifications import Notification
 from restante.notifications.notify import OUTCOME
 from tests.blueprints.support.assignments import assign, settle

@@ -6,7 +6,7 @@ from typing import Any
 
 from restante.bulk.runner import run_batch
 from restante.ids import Prefix, parse_id
-from restante.inbox import timers
+from restante.inbox.state import timers
 from tests.blueprints.support.world import Caller, World
 
 WHY = {"reason": "A test."}

@@ -8,7 +8,7 @@ from datetime import datetime
 from sqlalchemy import update
 
 from restante.ids import Prefix, decode_id
-from restante.inbox import retention
+from restante.inbox.state import retention
 from restante.models.inbox import InboxEvent
 from tests.blueprints.support.a2a import turn_on_a2a
 from tests.blueprints.support.callbacks import call_out_to, decided, registered

@@ -112,7 +112,7 @@ def late_oldest_cursor(jobs: Any) -> None:
 
 def stale_ordering_keys(requests: Any) -> None:
     """Each request of a group sees the ordering keys as they were before the group."""
-    from restante.inbox import ordering  # noqa: PLC0415 - not before the server wants it
+    from restante.inbox.state import ordering  # noqa: PLC0415 - not before the server wants it
 
     lock_keys, write = ordering.lock_or_create_keys, requests.write_batches
 
@@ -161,7 +161,7 @@ BROKEN = {
     "probe_with_same_event": ("restante.callbacks.bad_events", probe_with_same_event),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.publish", commit_before_event),
-    "expire_without_recheck": ("restante.inbox.timers", expire_without_recheck),
+    "expire_without_recheck": ("restante.inbox.state.timers", expire_without_recheck),
     "late_oldest_cursor": ("restante_server.jobs.retention", late_oldest_cursor),
 }
 

@@ -7,8 +7,8 @@ from sqlalchemy import select
 
 from restante.bulk import jobs, remaining
 from restante.bulk.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
-from restante.inbox import cancel
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
+from restante.inbox.state import cancel
 from restante.lifecycle import State
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.notifications.presence import write_presence

@@ -198,7 +198,7 @@ def test_suspension_is_atomic_with_event_if_agent_can_read_it(
         raise RuntimeError
 
     with monkeypatch.context() as patched:
-        patched.setattr("restante.inbox.reports.append", breaks)
+        patched.setattr("restante.inbox.state.reports.append", breaks)
         with pytest.raises(RuntimeError):
             hooks.decide(callback, CallbackTransition.SUSPEND)
     assert hooks.now(callback).status == "active"

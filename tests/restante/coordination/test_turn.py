@@ -19,7 +19,7 @@ from restante.errors import (
     VersionConflict,
 )
 from restante.ids import new_id
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
-from restante.inbox import summary
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.publish import publish_requests
+from restante.inbox.reading import summary
 from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Tenant

@@ -6,7 +6,7 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
 from restante.models.bulk import BulkAction, BulkJob
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.selection import FailureFilter

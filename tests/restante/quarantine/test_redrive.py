@@ -8,7 +8,7 @@ from sqlalchemy import update
 from restante.audit.entries import Actor, ActorKind
 from restante.errors import InboxFull, NotFound
 from restante.ids import new_id
-from restante.inbox import failures
+from restante.inbox.events import failures
 from restante.lifecycle import State
 from restante.models.inbox import Inbox
 from restante.quarantine.amend import amend

@@ -8,7 +8,7 @@ from sqlalchemy import update
 from restante.bulk import jobs
 from restante.errors import ValidationFailed
 from restante.ids import new_id
-from restante.inbox import failures
+from restante.inbox.events import failures
 from restante.lifecycle import State
 from restante.models.accounts import Client
 from restante.models.bulk import BulkAction, JobState

@@ -22,7 +22,7 @@ import pytest
 from sqlalchemy import event
 
 from restante.callbacks.scheduler import Capacity
-from restante.inbox import retention
+from restante.inbox.state import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
 from restante.models.callbacks import CallbackMode

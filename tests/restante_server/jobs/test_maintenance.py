@@ -12,7 +12,7 @@ from sqlalchemy import func, insert, select
 
 from restante.ids import Prefix, encode_id
 from restante.inbox.leasing.settle import Ack
-from restante.inbox.timers import run_due
+from restante.inbox.state.timers import run_due
 from restante.lifecycle import State
 from restante.models.inbox import ClaimRecord
 from restante.reporting.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples

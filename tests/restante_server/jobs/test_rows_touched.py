@@ -11,7 +11,7 @@ from sqlalchemy import insert, text
 from sqlalchemy.orm import Session
 
 from restante.ids import new_id
-from restante.inbox.timers import due_inboxes, oldest_due
+from restante.inbox.state.timers import due_inboxes, oldest_due
 from restante.lifecycle import State
 from restante.models.inbox import InboxEvent
 from restante.notifications.tailer import sweep_inboxes

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from restante.inbox.error_text import summarize_error
+from restante.inbox.events.error_text import summarize_error
 from restante_agent.worker.actions import MAX_MESSAGE_LENGTH
 from restante_agent.worker.error_text import shorten_error, split_trace
 from tests.support.stack_traces import TRACES, VARIANTS, without_group

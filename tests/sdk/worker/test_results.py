@@ -18,7 +18,7 @@ import pytest
 from pydantic import BaseModel
 
 import restante_agent as sdk
-from restante.inbox.runs import load_runs
+from restante.inbox.events.runs import load_runs
 from restante_agent import _json
 from restante_agent._json import MAX_DEPTH
 from restante_agent.resources import Calls

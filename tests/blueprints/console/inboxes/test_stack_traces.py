@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from restante.inbox.failures import MAX_TRACE_BYTES
+from restante.inbox.events.failures import MAX_TRACE_BYTES
 from restante.models.members import Role
 from tests.blueprints.console.inboxes.test_redaction import open_payload, set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
@@ -74,7 +74,7 @@ def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
         path.relative_to(ROOT).as_posix() for path in paths if reads.search(path.read_text())
     } == {
         "restante/inbox/leasing/schemas.py",
-        "restante/inbox/failures.py",
+        "restante/inbox/events/failures.py",
         "restante/models/inbox.py",
         "restante/reporting/event_detail.py",
     }

@@ -7,8 +7,8 @@ import re
 import pytest
 
 from restante.errors import ValidationFailed
+from restante.inbox.events.titles import make_title
 from restante.inbox.publishing.library import message
-from restante.inbox.titles import make_title
 from restante_agent import _json
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import signed_in

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from restante.inbox.timeline import MAX_TIMELINE_ENTRIES
+from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.inboxes.test_stack_traces import fail_next
 from tests.blueprints.console.support.browser import signed_in

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from restante.inbox.provenance import SERVER_TYPES
+from restante.inbox.publishing.provenance import SERVER_TYPES
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered

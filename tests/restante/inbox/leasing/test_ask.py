@@ -7,9 +7,10 @@ from unittest.mock import patch
 import pytest
 
 from restante.errors import StaleClaim
-from restante.inbox import failures, timers
+from restante.inbox.events import failures
 from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.settle import Ack, Release
+from restante.inbox.state import timers
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from testkit.factories import AgentInbox, pass_time, set_rules

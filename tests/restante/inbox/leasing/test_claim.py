@@ -10,8 +10,8 @@ import pytest
 
 from restante.context import PAGE_BYTES
 from restante.errors import CursorGone, NotFound
-from restante.inbox import timers
 from restante.inbox.leasing.in_flight import InFlightEstimator
+from restante.inbox.state import timers
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from restante.errors import CursorGone, NotFound, StaleClaim
+from restante.inbox.events.rows import get_event
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Release
-from restante.inbox.rows import get_event
-from restante.inbox.timers import MAX_IN_GROUP
+from restante.inbox.state.timers import MAX_IN_GROUP
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, RunSeparately
 from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time

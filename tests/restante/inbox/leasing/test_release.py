@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import StaleClaim
-from restante.inbox.failures import Failure, FailureOutcome
+from restante.inbox.events.failures import Failure, FailureOutcome
 from restante.inbox.leasing.settle import Release, release_consumer
 from restante.lifecycle import State
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules

@@ -10,12 +10,12 @@ from sqlalchemy import insert, select
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.ids import new_id
-from restante.inbox import lapses
-from restante.inbox.cancel import cancel
-from restante.inbox.failures import find_superseded_by, mark_superseded
+from restante.inbox.events import lapses
+from restante.inbox.events.failures import find_superseded_by, mark_superseded
 from restante.inbox.leasing.settle import release_consumer
-from restante.inbox.publishing.receipts import get_receipt, watch_receipt
-from restante.inbox.waiting import NoOutcome
+from restante.inbox.reading.receipts import get_receipt, watch_receipt
+from restante.inbox.state.awaited_events import NoOutcome
+from restante.inbox.state.cancel import cancel
 from restante.lifecycle import State
 from restante.models.members import FormDraft
 from restante.permissions.scopes import TenantScope

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from restante.errors import NotFound, StaleClaim
 from restante.ids import new_id
-from restante.inbox.failures import Failure
+from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew
 from restante.lifecycle import State
 from testkit.factories import AgentInbox

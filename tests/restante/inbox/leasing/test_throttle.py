@@ -6,8 +6,8 @@ import pytest
 
 from restante.coordination.state import read_state
 from restante.inbox.leasing.exchange import settle_and_claim
-from restante.inbox.stats import load_stats
-from restante.inbox.summary import MAX_POLL_MS, load_initial_state
+from restante.inbox.reading.event_counts import load_stats
+from restante.inbox.reading.summary import MAX_POLL_MS, load_initial_state
 from restante.notifications.notify import InboxSignal
 from restante.notifications.tailer import sweep_inboxes
 from testkit.factories import AgentInbox, Tenant, pass_time

@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.coordination.turn import Turn, take_turn
+from restante.inbox.events.publication import Published
 from restante.inbox.leasing.settle import Ack, Reject, Release
-from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, InboxSignal

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from restante.errors import InboxFull, RecipientRefused, ValidationFailed
 from restante.inbox import publish
-from restante.inbox.publishing.publication import Published
+from restante.inbox.events.publication import Published
 from restante.models.accounts import Tenant
 from restante.models.notifications import Notification
 from testkit.factories import AgentInbox

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from restante.inbox.publishing.publication import Publication
+from restante.inbox.events.publication import Publication
 
 PLAIN = Publication(recipients=(b"r",), project="p", type="t", payload=b"{}")
 OTHER_VALUES: dict[str, Any] = {

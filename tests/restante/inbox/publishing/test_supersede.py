@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import InboxFull
+from restante.inbox.events.publication import Published
 from restante.inbox.publishing import supersede
-from restante.inbox.publishing.publication import Published
 from restante.lifecycle import State
 from restante.models.inbox import SupersedeKey
 from testkit.factories import AgentInbox, Tenant, pass_time

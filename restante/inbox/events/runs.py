@@ -1,0 +1,89 @@
+"""Keep what an agent reports about its runs of an event. The sender never sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import orjson
+from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
+
+from restante.inbox.events.rows import select_by_event_id
+from restante.models.inbox import EventRun, InboxEvent
+from restante.storage.loading import insert_many
+
+RunReport = Mapping[str, Any]
+"""The `run` object of a settlement. The HTTP API defines its fields."""
+
+_TOTALS = ("turns", "input_tokens", "output_tokens", "cost_usd")
+
+
+class ClaimReport(NamedTuple):
+    """A report, and the claim that it describes."""
+
+    event_id: bytes
+    claim_generation: int
+    report: RunReport
+
+
+def save_runs(session: Session, runs: Sequence[ClaimReport]) -> None:
+    """Update the reports of locked events that are still claimed.
+
+    Each run reports its own running totals, which are added to those of earlier runs. A field
+    that a report leaves out keeps its value, except for `step` and `skipped`.
+    """
+    key, reporter = (
+        EventRun.event_id,
+        EventRun.claim_ref.label("reporter"),
+    )
+    query = (
+        select_by_event_id(InboxEvent.event_id, InboxEvent.recipient_id, InboxEvent.claim_ref)
+        .add_columns(
+            EventRun.report,
+            EventRun.earlier,
+            EventRun.claim_generation,
+            reporter,
+        )
+        .outerjoin(EventRun, key == InboxEvent.event_id)
+        .where(InboxEvent.event_id.in_([run.event_id for run in runs]))
+    )
+    stored = {row.event_id: row for row in session.execute(query)}
+    inserted, updated = [], []
+    for event_id, generation, report in runs:
+        row, since = stored[event_id], report.get("since_generation") or generation
+        is_same_run = row.reporter == row.claim_ref or (row.claim_generation or 0) >= since
+        old = orjson.loads(row.report or "{}")
+        base = orjson.loads(row.earlier or "{}") if is_same_run else old
+        earlier = {name: base.get(name, 0) for name in _TOTALS}
+        kept = {name: old[name] for name in old.keys() - {"step", "skipped"}}
+        totals = {name: earlier[name] + report[name] for name in _TOTALS if name in report}
+        values = {
+            "recipient_id": row.recipient_id,
+            "claim_ref": row.claim_ref,
+            "claim_generation": generation,
+            "report": orjson.dumps({**kept, **report, **totals}).decode(),
+            "earlier": orjson.dumps(earlier).decode(),
+        }
+        if row.report is None:
+            inserted.append(values | {"event_id": event_id})
+        else:
+            updated.append(values | {"event": event_id})
+    insert_many(session, EventRun, inserted)
+    if updated:
+        session.execute(update(EventRun).where(key == bindparam("event")), updated)
+
+
+def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[ClaimReport]:
+    """Return the reports of these events, with the totals of all attempts."""
+    found = session.execute(select(EventRun.__table__).where(EventRun.event_id.in_(event_ids)))
+    return [
+        ClaimReport(row.event_id, row.claim_generation, orjson.loads(row.report)) for row in found
+    ]
+
+
+def list_costs(session: Session, agent_id: bytes, limit: int = 500) -> list[float]:
+    """Return the costs, in US dollars, that the reports of an agent's newest events state."""
+    query = select(EventRun.report).filter_by(recipient_id=agent_id)
+    reports = session.scalars(query.order_by(EventRun.event_id.desc()).limit(limit))
+    return [report["cost_usd"] for report in map(orjson.loads, reports) if "cost_usd" in report]

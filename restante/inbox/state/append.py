@@ -1,0 +1,223 @@
+"""Append events to inboxes and assign their sequence numbers.
+
+Numbers are assigned while the inbox row is locked. They therefore follow commit order, and a reader
+never misses an event. Lock order: inbox rows, then ordering-key rows, each in ascending order.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from operator import itemgetter
+from typing import NamedTuple
+
+from sqlalchemy import bindparam, select, update
+from sqlalchemy.orm import Session
+
+from restante.inbox.events import indexes
+from restante.inbox.events.envelope import read_type_and_sender
+from restante.inbox.events.publication import NewEvent
+from restante.inbox.state import ordering
+from restante.lifecycle import State
+from restante.models.inbox import EventContent, EventCopy, Inbox, InboxEvent
+from restante.notifications.notify import NO_PROJECT, notify
+from restante.storage.statements import BulkInsert, CompiledStatement
+from restante.storage.transaction import InboxLocked, holds_permit, may_wait
+
+
+class LockedInboxRow(NamedTuple):
+    """The counters of a locked inbox. It is `closed` once its agent has been removed."""
+
+    recipient_id: bytes
+    tenant_id: bytes
+    head: int
+    unsettled_bound: int
+    scheduled_total: int
+    closed: bool
+
+
+class _EventRow(NamedTuple):
+    """The columns of a new row of `agent_inbox`. Most events need only those without a default."""
+
+    recipient_id: bytes
+    sequence_number: int
+    event_id: bytes
+    tenant_id: bytes
+    project_id: bytes
+    type: str
+    sender: str
+    state: State
+    rank: int
+    payload_bytes: int
+    max_attempts: int
+    available_at: datetime
+    expires_at: datetime | None = None
+    due_at: datetime | None = None
+    key_hash: bytes | None = None
+    ordering_sequence: int | None = None
+    claim_only: bool = False
+    has_task: bool = False
+    claim_generation: int = 0
+    fence_base: int | None = None
+    ordering_gap: int | None = None
+
+
+def lock_inboxes(
+    session: Session,
+    recipient_ids: Collection[bytes],
+    *,
+    skip_locked: bool = False,
+    nowait: bool = False,
+) -> dict[bytes, LockedInboxRow]:
+    """Lock inbox rows in ascending order and return them by recipient id.
+
+    With `skip_locked`, an inbox that another transaction has locked is left out of the result.
+    Otherwise the call waits for it, or fails at once with `nowait` or in a transaction that may
+    not wait. A request waits outside its transaction, see `InboxLocked`.
+    """
+    waits = may_wait(session) and not nowait
+    if waits and not skip_locked and holds_permit(session):
+        free = lock_inboxes(session, recipient_ids, skip_locked=True)
+        if busy := set(recipient_ids) - free.keys():
+            raise InboxLocked(min(busy), lambda retry: lock_inboxes(retry, recipient_ids))
+        return free
+    statement = _LOCK_OR_SKIP if skip_locked else _LOCK if waits else _LOCK_NOWAIT
+    rows = statement.rows(session, {"recipients": sorted(recipient_ids)})
+    return {row.recipient_id: row for row in rows}
+
+
+def append(
+    session: Session,
+    events: Sequence[NewEvent],
+    inboxes: Mapping[bytes, LockedInboxRow],
+    now: datetime,
+) -> None:
+    """Insert events into locked inboxes in the order given, and notify the recipients.
+
+    An event that starts in quarantine wakes no subscriber and does not block its ordering key.
+
+    Args:
+        session: The open transaction, which holds the locks of the inbox rows.
+        events: The events to insert.
+        inboxes: The result of `lock_inboxes`. Nothing may have been appended to them since.
+        now: The database's time.
+    """
+    key_ids = ordering.key_ids(events)
+    keys = ordering.lock_or_create_keys(session, key_ids) if key_ids else {}
+    heads = {recipient_id: locked.head for recipient_id, locked in inboxes.items()}
+    # The events of a batch often share an envelope.
+    labels = {each: read_type_and_sender(each) for each in {event.envelope for event in events}}
+    new_heads, rows, contents = dict(heads), [], []
+    for event in events:
+        number = new_heads[event.recipient_id] = new_heads[event.recipient_id] + 1
+        row = _build_row(
+            event, number, inboxes[event.recipient_id].tenant_id, *labels[event.envelope]
+        )
+        if event.key_hash is not None:
+            row = _join_key(row, keys[ordering.key_id(event)])
+        rows.append(row)
+        contents.append((event.recipient_id, number, event.envelope, event.options, event.payload))
+        if event.published is not None:
+            event.published.sequence_number, event.published.state = number, row.state
+    _insert_rows(session, rows)
+    _INSERT_CONTENT.defer(session, contents)
+    _INSERT_COPIES.defer(session, [(e.event_id, e.original_id) for e in events if e.original_id])
+    indexes.add_entries(session, rows)
+    if keys:
+        ordering.block_events(session, [row for row in rows if row.state is State.WAITING])
+        ordering.save_keys(session, keys.values())
+    _advance_heads(session, heads, new_heads, now)
+    changed = {(e.recipient_id, NO_PROJECT if e.quarantined else e.project_id) for e in events}
+    for recipient_id, project_id in changed:
+        notify(session, recipient_id, project_id, head=new_heads[recipient_id])
+
+
+def _build_row(
+    event: NewEvent, sequence_number: int, tenant_id: bytes, event_type: str, sender: str
+) -> _EventRow:
+    return _EventRow(
+        event.recipient_id,
+        sequence_number,
+        event.event_id,
+        tenant_id,
+        event.project_id,
+        event_type,
+        sender,
+        State.QUARANTINED if event.quarantined else State.CLAIMABLE,
+        event.rank,
+        len(event.payload),
+        event.max_attempts,
+        event.available_at,
+        event.expires_at,
+        None if event.quarantined else event.expires_at,
+        event.key_hash,
+        event.ordering_sequence,
+        event.claim_only,
+        event.has_task,
+        event.claim_generation,
+    )
+
+
+def _join_key(row: _EventRow, key: ordering.LockedKey) -> _EventRow:
+    """Give a new event its position in its key, and make it the head or let it wait."""
+    position = row.ordering_sequence or key.ordering_sequence + 1
+    key.ordering_sequence = max(key.ordering_sequence, position)
+    if row.state is State.QUARANTINED:  # It only keeps its position, for a redrive.
+        return row._replace(ordering_sequence=position)
+    if key.head_sequence is not None:
+        return row._replace(ordering_sequence=position, state=State.WAITING)
+    key.head_sequence = row.sequence_number
+    gap = key.count_skipped(position)
+    return row._replace(ordering_sequence=position, fence_base=key.fence, ordering_gap=gap)
+
+
+def _insert_rows(session: Session, rows: Sequence[_EventRow]) -> None:
+    """Insert the rows. The optional columns are left out if no event uses them, which is faster."""
+    if any(map(any, map(_get_optional, rows))):
+        _INSERT_ALL_COLUMNS.defer(session, rows)
+    else:
+        _INSERT_REQUIRED.defer(session, list(map(_get_required, rows)))
+
+
+def _advance_heads(
+    session: Session, heads: Mapping[bytes, int], new_heads: Mapping[bytes, int], now: datetime
+) -> None:
+    """Update the heads, with one statement for all inboxes that advance by the same amount."""
+    by_step: dict[int, list[bytes]] = defaultdict(list)
+    for recipient_id, new_head in new_heads.items():
+        by_step[new_head - heads[recipient_id]].append(recipient_id)
+    for step, recipient_ids in by_step.items():
+        if step:
+            _ADVANCE.defer(session, {"recipients": sorted(recipient_ids), "step": step, "now": now})
+
+
+_REQUIRED = [name for name in _EventRow._fields if name not in _EventRow._field_defaults]
+_get_required = itemgetter(slice(len(_REQUIRED)))
+_get_optional = itemgetter(slice(len(_REQUIRED), None))
+_INSERT_REQUIRED = BulkInsert(InboxEvent, *_REQUIRED)
+_INSERT_ALL_COLUMNS = BulkInsert(InboxEvent, *_EventRow._fields)
+_INSERT_CONTENT = BulkInsert(
+    EventContent, "recipient_id", "sequence_number", "envelope", "options", "payload"
+)
+_INSERT_COPIES = BulkInsert(EventCopy, "event_id", "original_id")
+_ADVANCE = CompiledStatement(
+    update(Inbox)
+    .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
+    .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .values(
+        head=Inbox.head + bindparam("step"),
+        unsettled_bound=Inbox.unsettled_bound + bindparam("step"),
+        changed_at=bindparam("now"),
+    )
+)
+_SELECT_INBOXES = (
+    select(*(Inbox.__table__.c[name] for name in LockedInboxRow._fields))
+    # Under an application's REPEATABLE READ, a scan of a small table would lock every inbox.
+    .with_hint(Inbox, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(Inbox.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .order_by(Inbox.recipient_id)
+)
+_LOCK = CompiledStatement(_SELECT_INBOXES.with_for_update(), LockedInboxRow)
+_LOCK_NOWAIT = CompiledStatement(_SELECT_INBOXES.with_for_update(nowait=True), LockedInboxRow)
+_LOCK_OR_SKIP = CompiledStatement(_SELECT_INBOXES.with_for_update(skip_locked=True), LockedInboxRow)
