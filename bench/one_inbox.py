@@ -16,9 +16,9 @@ from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
 from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent
-from testkit.group import start_group
-from testkit.servers import Server, start
-from testkit.serving import RestanteCommand
+from tests.support.databases.group import start_group
+from tests.support.databases.servers import Server, start
+from tests.support.serving import RestanteCommand
 
 ARCHIVE = ArchivedEvent.__tablename__
 EMPTY_CLAIMS = 500

@@ -20,8 +20,8 @@ PIP_AUDIT = "pip-audit==2.10.1"
 VENDOR = "static/vendor"
 MAIN_LOCKS = ("requirements.lock", "requirements-dev.lock")
 TOOL_LOCKS = (
-    "tests/support/*/*.lock",
-    "tests/support/*/package-lock.json",
+    "tests/support/programs/*/*.lock",
+    "tests/support/programs/*/package-lock.json",
     "bench/*/requirements.txt",
 )
 

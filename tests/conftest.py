@@ -22,14 +22,9 @@ from restante.operations import epochs
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.logs import make_formatter
-from testkit import postgres
-from testkit.factories import AgentInbox, Tenant, make_tenant
-from testkit.processes import NO_KEYCHAIN
-from testkit.servers import Server, start
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
 from tests.support import tiers
-from tests.support.databases import (
+from tests.support.databases import postgres
+from tests.support.databases.per_worker import (
     TestDatabase,
     create_empty,
     create_migrated,
@@ -37,7 +32,12 @@ from tests.support.databases import (
     empty_tables,
     lasting_sqlite_urls,
 )
-from tests.support.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
+from tests.support.databases.servers import Server, start
+from tests.support.databases.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
+from tests.support.factories import AgentInbox, Tenant, make_tenant
+from tests.support.processes import NO_KEYCHAIN
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
 from tests.support.stopped_clock import stop_database_clock
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's

@@ -14,17 +14,25 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from testkit import conda, debian, mariadb
-from testkit.unavailable import Unavailable
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
-from tests.support import axe_core, chromium, identity_providers, local_model, node_postgres
-from tests.support.a2a_clients.install import install_javascript_client
-from tests.support.generated_clients import install as generators
-from tests.support.mcp_clients import launch
-from tests.support.mcp_conformance.install import install_conformance_suite
-from tests.support.mcp_remote import install_mcp_remote
-from tests.support.octokit import install_octokit
+from tests.support.databases import mariadb
+from tests.support.programs import (
+    axe_core,
+    chromium,
+    conda,
+    debian,
+    identity_providers,
+    local_model,
+    node_postgres,
+)
+from tests.support.programs.a2a_clients.install import install_javascript_client
+from tests.support.programs.generated_clients import install as generators
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.mcp_conformance.install import install_conformance_suite
+from tests.support.programs.mcp_remote import install_mcp_remote
+from tests.support.programs.octokit import install_octokit
+from tests.support.programs.unavailable import Unavailable
 
 PARALLEL_DOWNLOADS = 8
 

@@ -46,7 +46,7 @@ jobs:
         with:
           path: ~/.cache/restante-tests
           # No restore-keys: the tests reuse any tool that they find, even an outdated one.
-          key: test-tools-bookworm-${{ hashFiles('tests/fetch_tools.py', 'testkit/conda.py', 'tests/**/package-lock.json', 'tests/**/requirements*') }}
+          key: test-tools-bookworm-${{ hashFiles('tests/fetch_tools.py', 'tests/support/programs/conda.py', 'tests/**/package-lock.json', 'tests/**/requirements*') }}
 
       # A separate step, so that `make test` finds MariaDB and a failed download is easy to spot.
       - name: Install the test tools

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 import orjson
 
 from restante.ids import Prefix, encode_id
-from testkit.signer import Signer
+from tests.support.signer import Signer
 
 PROJECT = "bench"
 PAYLOAD_BYTES = 300

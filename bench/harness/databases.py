@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from testkit import servers
+from tests.support.databases import servers
 
 NAMES = {"sqlite": "SQLite", "mariadb": "MariaDB", "mysql": "MySQL"}
 TUNING = {

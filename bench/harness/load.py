@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from bench.harness.clients import HTTPClient, generate_payloads
 from bench.harness.scenario import percentile
 from bench.harness.system import CPUMeter
-from testkit.processes import die_with_parent
+from tests.support.processes import die_with_parent
 
 CLIENTS = 16
 PHASES = {"publish": "publish", "consume": "claim + ack"}

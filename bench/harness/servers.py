@@ -30,7 +30,7 @@ from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.connection_budget import DEFAULT_WORKERS
-from testkit.serving import SECRET_KEY, RestanteCommand, UnforkedServer
+from tests.support.serving import SECRET_KEY, RestanteCommand, UnforkedServer
 
 AGENT_SCOPES = (f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
 PRODUCER_SCOPES = ("tenant:events:publish",)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.peers.base import WorkerQueue
-from testkit.processes import die_with_parent
+from tests.support.processes import die_with_parent
 
 IDLE_SECONDS = 2.0
 """After this time without events, Restante's worker has left its long poll and needs its stream."""

@@ -19,8 +19,8 @@ from bench.harness.scenario import Context
 from bench.harness.servers import RestanteServer
 from bench.peers.base import Peer, Workspace
 from bench.peers.restante_http import RestantePeer
-from testkit.debian import cache, download_lock
-from testkit.unavailable import Unavailable, run
+from tests.support.programs.debian import cache, download_lock
+from tests.support.programs.unavailable import Unavailable, run
 
 PEERS = {
     "nats": "bench.peers.jetstream:JetStream",

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, Protocol
 
 from bench.harness.clients import Publisher, generate_batches
 from bench.harness.load import run_in_process
-from testkit.processes import Process
-from testkit.unavailable import Unavailable
-from testkit.waiting import wait_until
+from tests.support.processes import Process
+from tests.support.programs.unavailable import Unavailable
+from tests.support.waiting import wait_until
 
 START_TIMEOUT_SECONDS = 120.0
 _trial_numbers = itertools.count(1)

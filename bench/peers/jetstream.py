@@ -27,8 +27,8 @@ from bench.peers.base import (
     blocking,
     new_queue_name,
 )
-from testkit import debian
-from testkit.ports import free_port
+from tests.support.ports import free_port
+from tests.support.programs import debian
 
 STREAM = "agents"
 TIMEOUT_SECONDS = 20.0

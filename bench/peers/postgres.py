@@ -23,7 +23,7 @@ from bench.peers.base import (
     blocking,
     new_queue_name,
 )
-from testkit import postgres
+from tests.support.databases import postgres
 
 TUNING = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")
 """Resources comparable to those of the other databases. All other settings are the defaults."""

@@ -27,10 +27,10 @@ from bench.peers.base import (
     Workspace,
     new_queue_name,
 )
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.unavailable import Unavailable
-from testkit.waiting import wait_until
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.unavailable import Unavailable
+from tests.support.waiting import wait_until
 
 SCRIPT = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
 """The wrapper script on PATH would switch to another user."""

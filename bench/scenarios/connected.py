@@ -21,7 +21,7 @@ from bench.harness.scenario import Context, Outcome
 from bench.harness.system import CPUMeter, memory_mib
 from bench.peers import start_systems
 from bench.peers.base import Peer
-from testkit.processes import raise_open_file_limit
+from tests.support.processes import raise_open_file_limit
 
 
 def run(context: Context) -> Outcome:

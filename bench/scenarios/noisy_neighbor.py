@@ -18,7 +18,7 @@ from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
 from bench.harness.system import peak_rss_kib
 from bench.scenarios.noisy_tenant import ORDINARY_KINDS, STRANGER_KINDS, NoisyTenant
-from testkit.processes import raise_open_file_limit
+from tests.support.processes import raise_open_file_limit
 
 MAX_MEDIAN_RATIO = 5.0
 MAX_PEAK_RSS_MIB = 512

@@ -12,7 +12,7 @@ from bench import report
 from bench.harness.clients import HTTPClient, complete_events, generate_payloads
 from bench.harness.scenario import Context, Outcome, Result
 from bench.harness.servers import RestanteServer
-from testkit.servers import Server
+from tests.support.databases.servers import Server
 
 BATCH = 10
 SAMPLES = 60

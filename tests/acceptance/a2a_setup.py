@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from testkit.processes import Process
-from testkit.serving import Served
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment, call
-from tests.support.a2a_clients.clients import Json, OfficialClient
-from tests.support.a2a_clients.install import HERE
+from tests.support.processes import Process
+from tests.support.programs.a2a_clients.clients import Json, OfficialClient
+from tests.support.programs.a2a_clients.install import HERE
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import Served
+from tests.support.waiting import wait_until
 
 
 def turn_on_a2a(deployment: Deployment) -> None:

@@ -11,8 +11,8 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
-from testkit.serving import Served, copy_sqlite_template
 from tests.acceptance.deployment import Deployment
+from tests.support.serving import Served, copy_sqlite_template
 
 Serve = Callable[..., Served]
 SetUp = Callable[..., Deployment]

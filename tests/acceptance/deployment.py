@@ -18,8 +18,8 @@ from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.ids import Prefix, encode_id, new_id
 from restante.storage.transaction import Database
-from testkit.serving import Served
 from tests.support.listening import Listener
+from tests.support.serving import Served
 
 
 def call(

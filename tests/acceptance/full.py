@@ -9,8 +9,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from testkit import postgres
-from testkit.unavailable import Unavailable
 from tests.acceptance import (
     github_demo_checks,
     outbox_crash,
@@ -19,6 +17,8 @@ from tests.acceptance.github_bodies import BodiesUnavailable, bodies
 from tests.acceptance.github_demo import deliver
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
+from tests.support.databases import postgres
+from tests.support.programs.unavailable import Unavailable
 
 
 def demo(backend: str, *, seed: int, folder: Path) -> None:

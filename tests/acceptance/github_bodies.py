@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from testkit.debian import cache
-from testkit.unavailable import Unavailable, run
 from tests.acceptance.idempotent_handler import canonical
+from tests.support.programs.debian import cache
+from tests.support.programs.unavailable import Unavailable, run
 
 PACKAGE = "@octokit/webhooks-examples"
 VERSION = "7.6.1"

@@ -12,13 +12,13 @@ from typing import Any
 from restante_agent._internal.http import Request
 from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.resources.base import Call
-from testkit.waiting import wait_until
 from tests.acceptance.accounts import create_accounts
 from tests.acceptance.github_bodies import Body
 from tests.acceptance.github_sender import GitHubSender
 from tests.acceptance.kill_schedule import KillSchedule
 from tests.acceptance.offline_agent import OfflineAgent
 from tests.acceptance.system import SystemUnderTest
+from tests.support.waiting import wait_until
 
 LIMIT_SECONDS = 600.0
 PROJECT = "github"

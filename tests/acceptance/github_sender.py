@@ -11,8 +11,8 @@ from functools import partial
 
 import httpx
 
-from testkit.waiting import wait_until
 from tests.acceptance.github_bodies import Body
+from tests.support.waiting import wait_until
 
 PATIENCE_SECONDS = 180.0
 

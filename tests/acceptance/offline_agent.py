@@ -15,11 +15,11 @@ from typing import Any
 from restante_agent._internal.http import RetryPolicy
 from restante_agent.client import Client
 from restante_agent.worker.journal import Journal
-from testkit.processes import Process
-from testkit.serving import ROOT, environment
-from testkit.waiting import WaitTimeout, wait_until
 from tests.acceptance import idempotent_handler
 from tests.acceptance.accounts import Credentials
+from tests.support.processes import Process
+from tests.support.serving import ROOT, environment
+from tests.support.waiting import WaitTimeout, wait_until
 
 RETRY = RetryPolicy(attempts=10_000, budget_seconds=180.0, cap_seconds=1.0)
 LEASE_SECONDS = 8

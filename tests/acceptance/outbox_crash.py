@@ -17,9 +17,6 @@ from sqlalchemy import create_engine, text
 
 from restante_agent import Client
 from restante_agent.outbox import enqueue
-from testkit.processes import Process
-from testkit.serving import environment
-from testkit.waiting import wait_until
 from tests.acceptance.accounts import create_accounts
 from tests.acceptance.kill_schedule import KillSchedule
 from tests.acceptance.outbox_checks import audit
@@ -33,6 +30,9 @@ from tests.acceptance.outbox_writers import (
     record_purchase,
 )
 from tests.acceptance.system import SystemUnderTest
+from tests.support.processes import Process
+from tests.support.serving import environment
+from tests.support.waiting import wait_until
 
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 LIMIT_SECONDS = 300.0

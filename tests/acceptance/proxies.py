@@ -12,10 +12,10 @@ from pathlib import Path
 
 import trustme
 
-from testkit import conda, debian
-from testkit.ports import free_port, is_free
-from testkit.processes import Process
-from testkit.waiting import wait_until
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import conda, debian
+from tests.support.waiting import wait_until
 
 SAMPLES = Path(__file__).resolve().parents[2] / "deploy" / "proxies"
 LAST_SECONDS = 2

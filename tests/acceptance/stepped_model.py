@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from uuid import uuid4
 
-from testkit.waiting import wait_until
 from tests.support.scripted_model import Json, Model, Reply
+from tests.support.waiting import wait_until
 
 PATIENCE_SECONDS = 180.0
 

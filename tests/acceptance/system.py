@@ -11,9 +11,9 @@ from typing import Any
 
 from sqlalchemy import text
 
-from testkit.servers import Server, start
-from testkit.serving import RestanteCommand, Served
-from tests.support.databases import inspection_engine
+from tests.support.databases.per_worker import inspection_engine
+from tests.support.databases.servers import Server, start
+from tests.support.serving import RestanteCommand, Served
 
 DATABASE = "restante"
 

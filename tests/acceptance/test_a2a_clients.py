@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from testkit.processes import Process
 from tests.acceptance.a2a_setup import (
     connect,
     serve_a2a,
@@ -19,7 +18,8 @@ from tests.acceptance.a2a_setup import (
 )
 from tests.acceptance.deployment import Deployment
 from tests.blueprints.support.a2a import build_message, get_state
-from tests.support.a2a_clients.clients import (
+from tests.support.processes import Process
+from tests.support.programs.a2a_clients.clients import (
     CallFailed,
     JavaScriptClient,
     Json,

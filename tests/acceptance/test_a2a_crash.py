@@ -16,7 +16,7 @@ from tests.acceptance.a2a_setup import (
 )
 from tests.acceptance.conftest import SetUp
 from tests.blueprints.support.a2a import build_message
-from tests.support.a2a_clients.clients import PythonClient
+from tests.support.programs.a2a_clients.clients import PythonClient
 
 pytestmark = pytest.mark.long_simulation(reason="kills the server and the agent during a task")
 

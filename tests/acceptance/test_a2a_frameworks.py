@@ -20,15 +20,15 @@ import trustme
 
 from restante.models.notifications import OpenStream
 from restante.storage.loading import count_rows
-from testkit.ports import free_port
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.a2a_setup import serve_a2a, start_agent
 from tests.acceptance.deployment import Deployment, fetch_token
 from tests.acceptance.proxies import Caddy, HAProxy, Nginx
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request, get_state
-from tests.support.a2a_clients.install import HERE
-from tests.support.pypi import install_environment
+from tests.support.ports import free_port
+from tests.support.programs.a2a_clients.install import HERE
+from tests.support.programs.pypi import install_environment
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.large_download(reason="installs two agent frameworks")
 

@@ -8,14 +8,14 @@ from pathlib import Path
 import httpx
 import pytest
 
-from testkit import debian
-from testkit.ports import free_port, is_free
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import call
 from tests.acceptance.test_sources import run_agent
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(
     reason="waits for the real Alertmanager to repeat an alert"

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import Deployment, call
 from tests.support.browsing import Page, browse
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
 
 SCRIPT = """
 const at = %(address)s, headers = {"Authorization": "Bearer " + %(token)s};

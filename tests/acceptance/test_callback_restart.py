@@ -13,10 +13,10 @@ from werkzeug.serving import make_server
 
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
-from testkit.serving import Served, copy_sqlite_template
-from testkit.waiting import wait_until
 from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.support.callbacks import SECRET
+from tests.support.serving import Served, copy_sqlite_template
+from tests.support.waiting import wait_until
 
 
 def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(

@@ -17,10 +17,10 @@ from sqlalchemy.engine import make_url
 from restante.accounts.enrollment import authenticate_client
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.serving import RESTANTE, RestanteCommand, Served, environment
-from testkit.waiting import wait_until
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.serving import RESTANTE, RestanteCommand, Served, environment
+from tests.support.waiting import wait_until
 
 INVITE = (
     "member",

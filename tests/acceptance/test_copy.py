@@ -15,8 +15,8 @@ from restante.models.notifications import Node
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.serving import RestanteCommand, Served
 from tests.acceptance.deployment import Deployment, call, fetch_token
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.version_matrix(
     reason="copies an installation between each pair of databases"

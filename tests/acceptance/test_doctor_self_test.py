@@ -24,8 +24,8 @@ from restante.reporting.stats.depths import measure_depths
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.cli import main
-from testkit.serving import RestanteCommand, Served
 from tests.support.jobs import make_job
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.long_simulation(
     reason="builds and breaks an installation for each finding"

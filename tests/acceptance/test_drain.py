@@ -7,10 +7,10 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from testkit.processes import Process
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import Deployment, call
+from tests.support.processes import Process
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 def test_sigterm_drains_long_polls_and_streams(deploy: SetUp) -> None:

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from testkit.serving import Served
-from testkit.unavailable import skip_if_unavailable
-from tests.support import npm
-from tests.support.generated_clients import install
+from tests.support.programs import npm
+from tests.support.programs.generated_clients import install
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import Served
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the API's flow for each client generator"),

@@ -11,8 +11,8 @@ from werkzeug.serving import make_server
 from tests.blueprints.support.asks import settle
 from tests.blueprints.support.sources import SECRET, create_sender
 from tests.blueprints.support.world import open_world, verbs
-from tests.support.databases import TestDatabase
-from tests.support.gitea import API, run_gitea
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.programs.gitea import API, run_gitea
 
 pytestmark = pytest.mark.long_simulation(reason="lets a comment loop run on Gitea until it stops")
 

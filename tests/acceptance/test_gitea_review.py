@@ -13,16 +13,16 @@ from threading import Event
 import pytest
 
 from examples.pull_requests.fake_github import CODE, NAME
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.acceptance.test_pull_request_review import add_webhook
 from tests.docs.checkout import serve_demo
 from tests.docs.pages import blocks
 from tests.docs.test_review_tutorial import PAGE, prepare_home, sign_in, start, wait_for_log
 from tests.docs.transcripts import SERVED_AT
-from tests.support.gitea import API, OWNER, run_gitea
 from tests.support.github import FINDING, REVIEW, review
+from tests.support.processes import Process
+from tests.support.programs.gitea import API, OWNER, run_gitea
 from tests.support.scripted_model import Json, Model, Reply, serve_model
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays pull requests on Gitea with both coding agents"),

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import Unavailable
 from tests.acceptance.github_bodies import Body, bodies
 from tests.acceptance.github_demo import deliver
 from tests.acceptance.github_demo_checks import audit
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
+from tests.support.programs.unavailable import Unavailable
 
 pytestmark = pytest.mark.long_simulation(
     reason="replays hundreds of webhooks while killing processes"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.serving import RESTANTE, ROOT, RestanteCommand
+from tests.support.serving import RESTANTE, ROOT, RestanteCommand
 
 pytestmark = pytest.mark.long_simulation(reason="runs the whole leak test, which kills processes")
 

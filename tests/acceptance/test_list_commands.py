@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.serving import RestanteCommand
+from tests.support.serving import RestanteCommand
 
 
 @pytest.fixture

@@ -19,10 +19,10 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from sqlalchemy.engine import make_url
 
-from testkit.serving import SECRET_KEY
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, upgraded
 from tests.acceptance.deployment import Deployment, call, fetch_token
+from tests.support.serving import SECRET_KEY
+from tests.support.waiting import wait_until
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 MARK = "pl4nted"

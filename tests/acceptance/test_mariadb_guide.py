@@ -18,11 +18,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from testkit.processes import Process
-from testkit.unavailable import run, skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.docs.pages import ROOT
 from tests.docs.test_deploy import find_blocks
+from tests.support.processes import Process
+from tests.support.programs.unavailable import run, skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.large_download(reason="installs Debian, MariaDB and Caddy"),

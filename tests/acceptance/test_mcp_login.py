@@ -25,16 +25,16 @@ from sqlalchemy import delete, update
 from restante.models.accounts import Tenant
 from restante.models.auth import ServerKey
 from restante.models.members import Role
-from testkit.processes import die_with_parent
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
 from tests.blueprints.support.world import World, open_world, verbs
-from tests.support import mcp_remote
-from tests.support.mcp_clients import launch
+from tests.support.processes import die_with_parent
+from tests.support.programs import mcp_remote
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Script, scripted_model
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
 
 # Fixtures download the clients on a fresh machine, so only the test's body is timed.
 pytestmark = [

@@ -13,11 +13,11 @@ from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
 from restante.models.members import MemberChannel
 from restante.storage.engine import make_engine
-from testkit.serving import SECRET_KEY, Served, scratch
-from testkit.waiting import wait_until
 from tests.restante.member_notifications.test_notifier import Team
-from tests.support.databases import TestDatabase
-from tests.support.ntfy import run_ntfy
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.programs.ntfy import run_ntfy
+from tests.support.serving import SECRET_KEY, Served, scratch
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="plays 50 questions on two servers")
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from testkit import mysql
-from testkit.unavailable import run, skip_if_unavailable
 from tests.docs.pages import ROOT
+from tests.support.databases import mysql
+from tests.support.programs.unavailable import run, skip_if_unavailable
 
 pytestmark = pytest.mark.version_matrix(reason="repeats tests on MySQL 8.0 and 8.4")
 

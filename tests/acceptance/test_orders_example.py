@@ -23,10 +23,10 @@ from restante.accounts.projects import create_project
 from restante.errors import IdempotencyKeyReused
 from restante.inbox import message, producer_of, publish
 from restante_agent import Agent, Client
-from testkit.serving import Served
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import Deployment
 from tests.docs.pages import ROOT
+from tests.support.serving import Served
 
 pytestmark = pytest.mark.long_simulation(reason="plays a shop with two agents")
 

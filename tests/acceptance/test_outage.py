@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from testkit import servers
-from testkit.servers import Server
-from testkit.unavailable import Unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, upgraded
 from tests.acceptance.deployment import Deployment, call
+from tests.support.databases import servers
+from tests.support.databases.servers import Server
+from tests.support.programs.unavailable import Unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="plays a database outage under open streams")
 

@@ -20,16 +20,16 @@ import pytest
 import trustme
 
 from restante_agent import Client
-from testkit.ports import free_port
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment
 from tests.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy, Traefik
 from tests.acceptance.test_sources import SECRET, GitHub
 from tests.support.listening import Listener
-from tests.support.octokit import sign_with_octokit
+from tests.support.ports import free_port
+from tests.support.programs.octokit import sign_with_octokit
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.version_matrix(reason="repeats each check for four reverse proxies")
 

@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from examples.pull_requests.fake_github import NAME, FakeGitHub, commit
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.docs.checkout import serve_demo
 from tests.docs.pages import blocks
 from tests.docs.test_review_tutorial import PAGE, prepare_home, sign_in, start, wait_for_log
 from tests.docs.transcripts import SERVED_AT
 from tests.support.github import FINDING, LOST_RESPONSE, REVIEW, TOKEN, review, serve_github
-from tests.support.ntfy import run_ntfy
 from tests.support.phone import Phone
+from tests.support.processes import Process
+from tests.support.programs.ntfy import run_ntfy
 from tests.support.scripted_model import Json, Model, serve_model
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from restante.storage.numbering import SKIP_SIZE
-from testkit.serving import RestanteCommand
+from tests.support.serving import RestanteCommand
 
 
 def copy(source: Path, target: Path) -> None:

@@ -19,11 +19,11 @@ from typing import Any
 import pytest
 
 from restante.storage.transaction import Database
-from testkit.serving import Served
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment, call, fetch_token
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.serving import Served
+from tests.support.waiting import wait_until
 from tests.support.workers import Connection, connect_to_each
 
 pytestmark = pytest.mark.timeout(300)

@@ -18,11 +18,11 @@ from restante.models.schedules import Schedule
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.factories import Tenant, make_tenant
-from testkit.serving import ROOT, RestanteProcess, environment
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve
 from tests.restante.schedules.helpers import add_schedule, list_origins, set_clock
+from tests.support.factories import Tenant, make_tenant
+from tests.support.serving import ROOT, RestanteProcess, environment
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(
     reason="runs several processes through crashes and clock changes"

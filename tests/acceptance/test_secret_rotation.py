@@ -23,11 +23,11 @@ from restante.models.auth import Login, ServerKey
 from restante.permissions.scopes import parse_scope
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from testkit.serving import SECRET_KEY, RestanteCommand, Served
-from testkit.signer import Signer
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.api_common.test_signed_served import Caller
+from tests.support.serving import SECRET_KEY, RestanteCommand, Served
+from tests.support.signer import Signer
 
 pytestmark = pytest.mark.long_simulation(reason="plays a key rotation through several restarts")
 

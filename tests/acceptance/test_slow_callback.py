@@ -16,14 +16,14 @@ from werkzeug.serving import make_server
 
 from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
-from testkit import debian
-from testkit.ports import free_port, is_free
-from testkit.processes import Process
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.support.callbacks import SECRET
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
 
 PASSWORD = "the-gateways-password"
 CREDENTIAL = base64.b64encode(f"restante:{PASSWORD}".encode()).decode()

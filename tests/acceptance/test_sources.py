@@ -13,11 +13,11 @@ from typing import Any
 import httpx
 
 from restante_agent import Agent, Client
-from testkit.waiting import wait_until
 from tests.acceptance import github_bodies
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.deployment import Deployment, call
-from tests.support.octokit import sign_with_octokit
+from tests.support.programs.octokit import sign_with_octokit
+from tests.support.waiting import wait_until
 
 SECRET = "It's a Secret to Everybödy"
 

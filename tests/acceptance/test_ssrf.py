@@ -13,8 +13,6 @@ from typing import Any
 
 import pytest
 
-from testkit.serving import ROOT
-from testkit.unavailable import Unavailable
 from tests.acceptance.ssrf.network import inside
 from tests.acceptance.ssrf.program import (
     CERTIFICATES,
@@ -26,6 +24,8 @@ from tests.acceptance.ssrf.program import (
 )
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES, LITERALS, verdicts
+from tests.support.programs.unavailable import Unavailable
+from tests.support.serving import ROOT
 
 UNREACHABLE = "challenge-failed unreachable"
 pytestmark = pytest.mark.timeout(300)

@@ -12,11 +12,11 @@ import pytest
 from sqlalchemy import text
 
 from restante.storage.transaction import Database
-from testkit.serving import RestanteProcess, Served, environment
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, SetUp, upgraded
 from tests.acceptance.deployment import Deployment, call
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.serving import RestanteProcess, Served, environment
+from tests.support.waiting import wait_until
 
 METRIC_NAMES = {
     "inbox_depth_per_agent",

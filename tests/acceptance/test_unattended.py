@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Publication
-from testkit.processes import Process, is_running
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve
 from tests.acceptance.stepped_model import Push
 from tests.acceptance.unattended import MEMBER, UnattendedSystem
 from tests.sdk.harness.workstation import list_descendants
+from tests.support.processes import Process, is_running
 from tests.support.scripted_model import TOO_LONG, UNAVAILABLE, usage_limit
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

@@ -16,9 +16,6 @@ from standardwebhooks import WebhookVerificationError
 
 from restante.callbacks.secrets import compute_challenge_response
 from restante_agent.callbacks import Message, VerificationError, Verifier
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.deployment import call, fetch_token
 from tests.acceptance.verifiers import (
     ReceivedRequest,
@@ -28,6 +25,9 @@ from tests.acceptance.verifiers import (
 )
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import Server, serving
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
 
 Serve = Callable[..., Served]
 NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode()

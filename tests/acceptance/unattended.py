@@ -13,19 +13,19 @@ from sqlalchemy import select
 from restante.models.inbox import InboxOutage
 from restante.storage.engine import make_engine
 from restante_agent.types import EventDetail
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve
 from tests.acceptance.github_bodies import Body, find_body
 from tests.acceptance.github_sender import GitHubSender
 from tests.acceptance.stepped_model import PATIENCE_SECONDS, Push, SteppedModel
 from tests.sdk.harness.workstation import Workstation
 from tests.sdk.real_server import COMMAND, Account
-from tests.support.mcp_clients.launch import claude_code_variables
-from tests.support.ntfy import run_ntfy
 from tests.support.phone import open_phone
+from tests.support.processes import Process
+from tests.support.programs.mcp_clients.launch import claude_code_variables
+from tests.support.programs.ntfy import run_ntfy
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Json, serve_model
+from tests.support.waiting import wait_until
 
 MEMBER = "maintainer@example.com"
 

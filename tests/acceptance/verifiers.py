@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.docs.pages import ROOT, blocks
-from tests.support.npm import installed, node
+from tests.support.programs.npm import installed, node
 
 PAGE = ROOT / "docs/how-to/deliver-events-to-a-webhook.md"
 TESTED_BY = "tests/acceptance/test_webhooks.py"
-HERE = ROOT / "tests" / "support" / "webhook_verifiers"
+HERE = ROOT / "tests" / "support" / "programs" / "webhook_verifiers"
 NPM = "webhook-verifiers-1"  # Increase the number when the lock file changes.
 
 

@@ -39,7 +39,7 @@ def test_no_file_contains_a_local_path() -> None:
 
 def test_tests_do_not_sleep() -> None:
     """Tests wait for a condition with `wait_until`. Only programs that simulate an agent may sleep."""
-    waiting = "testkit/waiting.py"
+    waiting = "tests/support/waiting.py"
     wrong = [
         f"{name(path)}:{line} {called}"
         for path in files(".py", "tests")

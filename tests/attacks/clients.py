@@ -13,10 +13,10 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.ids import new_id
-from testkit.signer import public_jwk
 from tests.attacks.http_client import HttpClient, Response
 from tests.attacks.target_server import Attacker
 from tests.blueprints.oauth.forged_tokens import encode
+from tests.support.signer import public_jwk
 
 
 def signature(key: Any, message: bytes) -> bytes:

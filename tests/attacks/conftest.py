@@ -10,11 +10,11 @@ from sqlalchemy import Engine
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.serving import Served
 from tests.attacks.http_client import new_address
 from tests.attacks.target_server import Attacker, TargetServer, Tenant
 from tests.blueprints.support.world import open_world
-from tests.support.databases import create_migrated, empty_tables
+from tests.support.databases.per_worker import create_migrated, empty_tables
+from tests.support.serving import Served
 
 
 @pytest.fixture(scope="package")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from testkit.signer import Signer
 from tests.attacks.http_client import Response, bearer
 from tests.attacks.target_server import JSON, Attacker
+from tests.support.signer import Signer
 
 SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 

@@ -24,9 +24,9 @@ from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from testkit.serving import SECRET_KEY
 from tests.attacks.http_client import Fields, HttpClient, Response, basic, bearer
 from tests.blueprints.oauth import forged_tokens
+from tests.support.serving import SECRET_KEY
 
 T = TypeVar("T")
 JSON = {"Content-Type": "application/json"}

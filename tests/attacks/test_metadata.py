@@ -13,14 +13,14 @@ from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import remove_server_key, rotate_keys
 from restante.models.auth import ServerKey
 from restante.storage.clock import database_now
-from testkit.serving import SECRET_KEY
-from testkit.waiting import wait_until
 from tests.attacks.clients import algorithm, register_key
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, log_in, poll, refresh
 from tests.attacks.members import new_member
 from tests.attacks.target_server import Attacker, Tenant
 from tests.blueprints.oauth.forged_tokens import header_of
+from tests.support.serving import SECRET_KEY
+from tests.support.waiting import wait_until
 
 METADATA = "/.well-known/oauth-authorization-server"
 KEYS = "/oauth/jwks.json"

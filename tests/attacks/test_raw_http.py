@@ -7,10 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from testkit.serving import Served
 from tests.attacks.target_server import Attacker
 from tests.fuzz import raw_http
 from tests.fuzz.raw_http import MIB, REJECTED, RawClient
+from tests.support.serving import Served
 
 SLOW = 60
 EVENTS = "/api/v1/events"

@@ -14,11 +14,11 @@ from restante.models import metadata
 from restante.models.accounts import Client
 from restante.models.auth import Login, RefreshToken
 from restante.storage.clock import database_now
-from testkit.waiting import wait_until
 from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.attacks.members import new_member
 from tests.attacks.target_server import Attacker, Tenant
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
 

@@ -6,12 +6,12 @@ import pytest
 from sqlalchemy import update
 
 from restante.models.accounts import Client
-from testkit.serving import Served
-from testkit.waiting import wait_until
 from tests.attacks.clients import register_key
 from tests.attacks.http_client import Response, basic, bearer, new_address
 from tests.attacks.logins import log_in, refresh
 from tests.attacks.target_server import Attacker, Tenant
+from tests.support.serving import Served
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("backend")
 

@@ -7,9 +7,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from testkit.serving import Served
 from tests.attacks.http_client import FORM, bearer
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
+from tests.support.serving import Served
 
 
 def test_jo_033_missing_scope_returns_403(acme: Tenant) -> None:

@@ -14,11 +14,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from testkit.serving import Served
-from testkit.signer import COMPONENTS, b64, public_jwk
-from testkit.waiting import wait_until
 from tests.attacks.signers import SCOPES, Signing, create_shared_secret, registered, signing
 from tests.attacks.target_server import Attacker, unknown_id
+from tests.support.serving import Served
+from tests.support.signer import COMPONENTS, b64, public_jwk
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("backend")
 

@@ -10,11 +10,11 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from sqlalchemy import func, select
 
 from restante.models.auth import SigningKey
-from testkit.signer import b64url, number, public_jwk
 from tests.attacks.http_client import bearer
 from tests.attacks.signers import SCOPES, create_shared_secret, signing
 from tests.attacks.target_server import JSON, Attacker
-from tests.vectors import rfc9421 as vectors
+from tests.support.signer import b64url, number, public_jwk
+from tests.support.vectors import rfc9421 as vectors
 
 
 def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:

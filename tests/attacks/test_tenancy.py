@@ -11,10 +11,10 @@ from restante.members.accounts import create_member
 from restante.members.sessions import begin_session
 from restante.models.accounts import Client
 from restante.models.members import LoginMethod, Member, Role
-from testkit.waiting import wait_until
 from tests.attacks.http_client import bearer
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.blueprints.oauth.forged_tokens import payload_of
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("backend")
 

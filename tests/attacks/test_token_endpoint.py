@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 import pytest
 
 from restante.auth.rate_limits import MAX_FAILURES
-from testkit.serving import Served
 from tests.attacks.http_client import FORM, Response, basic
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
+from tests.support.serving import Served
 
 pytestmark = pytest.mark.usefixtures("backend")
 

@@ -11,7 +11,7 @@ import pytest
 from bench.harness.comparison import Comparison
 from bench.peers import start_peers
 from bench.peers.base import Peer, Workspace
-from testkit.unavailable import Unavailable
+from tests.support.programs.unavailable import Unavailable
 
 
 class FakePeer(Peer):

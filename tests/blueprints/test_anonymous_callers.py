@@ -20,8 +20,6 @@ import pytest
 from restante.models.members import Role
 from restante.semaphore import ANONYMOUS, Owner
 from restante_server.fairness.scheduler import SHARES, YIELD_SECONDS, Queue, Ticket
-from testkit.serving import Served
-from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources
@@ -29,6 +27,8 @@ from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World, open_world
+from tests.support.serving import Served
+from tests.support.waiting import wait_until
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
 FORGED = {

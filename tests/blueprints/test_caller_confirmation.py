@@ -29,7 +29,7 @@ from tests.blueprints.support.signed_requests import (
     status_and_slug,
 )
 from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 PAST = datetime(2020, 1, 1)
 UNAUTHENTICATED = (401, "unauthenticated")

@@ -13,7 +13,7 @@ from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 ACTIONS = ("read", "claim", "publish", "memory")
 MAIN, LATER = verbs("main", *ACTIONS), verbs("later", *ACTIONS)

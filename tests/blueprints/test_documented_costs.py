@@ -17,12 +17,12 @@ from restante.notifications.hub import Subscription
 from restante.operations import epochs
 from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.mysql.lost_commits import LostCommitDetector
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder
 from tests.blueprints.support.world import World, open_world
 from tests.docs.pages import ROOT
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.servers_only
 PAGE = ROOT / "docs/explanation/performance.md"

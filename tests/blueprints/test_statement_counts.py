@@ -14,7 +14,7 @@ import pytest
 
 from tests.blueprints.support.event_costs import measure_costs
 from tests.blueprints.support.world import Caller, World
-from tests.support.databases import TestDatabase, create_with_tables
+from tests.support.databases.per_worker import TestDatabase, create_with_tables
 
 pytestmark = pytest.mark.all_databases
 

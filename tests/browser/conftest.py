@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser
 
-from testkit.unavailable import skip_if_unavailable
-from tests.support.chromium import chromium
+from tests.support.programs.chromium import chromium
+from tests.support.programs.unavailable import skip_if_unavailable
 
 
 @pytest.fixture(scope="module")

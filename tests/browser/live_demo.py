@@ -11,11 +11,11 @@ from pathlib import Path
 import psutil
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.serving import RESTANTE, environment
-from testkit.waiting import wait_until
-from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.serving import RESTANTE, environment
+from tests.support.waiting import wait_until
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from tests.blueprints.console.support.browser import device
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import pages_of
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
-from tests.support.chromium import chromium
+from tests.support.programs.chromium import chromium
 
 FOLDER = Path(__file__).resolve().parents[2] / "screenshots"
 WIDTHS = (390, 1024, 1440)

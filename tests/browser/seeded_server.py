@@ -27,8 +27,6 @@ from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
 from restante.storage.clock import database_now
-from testkit.ports import free_port
-from testkit.serving import RestanteCommand, Served
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
@@ -36,7 +34,9 @@ from tests.blueprints.console.support.questions import ask, ask_about_call
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.browser.seeded_conversation import add_conversation
+from tests.support.ports import free_port
 from tests.support.sample_history import write_sample_history
+from tests.support.serving import RestanteCommand, Served
 
 TENANT = "Alder Freight"
 COOKIE = "restante-session"

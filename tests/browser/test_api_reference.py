@@ -10,11 +10,11 @@ from typing import Literal
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from testkit.serving import Served
-from testkit.unavailable import skip_if_unavailable
 from tests.browser.test_console_pages import overflow_pixels
-from tests.support import axe_core
-from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.programs import axe_core
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import Served
 
 pytestmark = [
     pytest.mark.version_matrix(reason="renders the whole API for each language, theme and width"),

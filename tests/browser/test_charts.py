@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.browser.seeded_server import SeededServer, publications, seeded_server, send
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.programs.chromium import STEP_MILLISECONDS
 
 pytestmark = pytest.mark.timeout(300)
 AGENT = "night-batch"

@@ -10,8 +10,8 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 import pytest
 from playwright.sync_api import Page, expect
 
-from testkit.serving import Served
 from tests.browser.test_device_page import assert_fits_screen, page, served
+from tests.support.serving import Served
 
 __all__ = ["page", "served"]
 pytestmark = pytest.mark.timeout(400)

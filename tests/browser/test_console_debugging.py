@@ -14,14 +14,14 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.models.members import Role
 from restante_agent import Agent, Delivery
-from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.support.world import Caller, verbs
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.sdk.agents import running
 from tests.sdk.real_server import Account
-from tests.support.axe_core import found_by, script
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.programs.axe_core import found_by, script
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays failing agents and their conversations"),

@@ -17,9 +17,9 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.models.members import Role
 from tests.browser.seeded_server import TENANT, SeededServer, publications, seeded_server, send
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
-from tests.support.session import known_url
+from tests.support.databases.per_worker import create_empty
+from tests.support.databases.session import known_url
+from tests.support.programs.chromium import STEP_MILLISECONDS
 
 pytestmark = pytest.mark.timeout(400)
 REDRIVE_TIMEOUT_MS = 300_000

@@ -13,15 +13,15 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from restante.models.members import Role
-from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import pages_of
 from tests.browser.seeded_conversation import CORRELATION_ID
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
-from tests.support.axe_core import OF_COLOUR, found_by, script
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
-from tests.support.session import known_url
+from tests.support.databases.per_worker import create_empty
+from tests.support.databases.session import known_url
+from tests.support.programs.axe_core import OF_COLOUR, found_by, script
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = [
     pytest.mark.version_matrix(

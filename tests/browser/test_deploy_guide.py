@@ -18,16 +18,16 @@ from anyio.from_thread import start_blocking_portal
 from mcp import Client, StdioServerParameters
 from playwright.sync_api import Browser, Page, expect
 
-from testkit import debian
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.proxies import SAMPLES, replaced
 from tests.browser.passkeys import VirtualAuthenticator
 from tests.browser.test_first_day import expect_heading, follow, press
 from tests.docs.test_deploy import find_blocks
-from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays a whole deployment behind Caddy"),

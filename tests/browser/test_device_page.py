@@ -12,8 +12,8 @@ from urllib.parse import urlencode
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from testkit.serving import RestanteCommand, Served
-from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -25,15 +25,15 @@ from restante.storage.transaction import Database
 from restante_agent import Client
 from restante_agent._internal.http import Request
 from restante_agent.resources.base import Call
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.serving import RestanteCommand, Served
 from tests.acceptance.test_webhooks import parse_request
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.restante.egress.servers import Server, serving
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.timeout(400)
 HOUR = timedelta(hours=1)

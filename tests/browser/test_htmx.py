@@ -11,8 +11,8 @@ from playwright.sync_api import Browser, Page, expect
 
 from tests.browser.passkeys import age_sessions
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.programs.chromium import STEP_MILLISECONDS
 
 pytestmark = pytest.mark.timeout(400)
 _RECORD_REQUESTS = """

@@ -8,8 +8,6 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, expect
 
-from testkit.processes import is_running
-from testkit.waiting import wait_until
 from tests.browser.live_demo import (
     LiveDemo,
     do_admin_jobs,
@@ -18,6 +16,8 @@ from tests.browser.live_demo import (
     reload_until_visible,
     wait_for_count,
 )
+from tests.support.processes import is_running
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser
 
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
 from tests.browser.test_passkeys import check_page, press
-from tests.support.axe_core import script
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.ntfy import run_ntfy
+from tests.support.programs.axe_core import script
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.ntfy import run_ntfy
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a real ntfy server")
 

@@ -14,11 +14,11 @@ from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import update
 
 from restante.models.accounts import Tenant
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.browser.seeded_server import SeededServer, seeded_server
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.processes import Process
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the first event for each kind of client"),

@@ -11,13 +11,13 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
-from testkit.unavailable import skip_if_unavailable
 from tests.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.browser.test_console_pages import find_problems
-from tests.support.axe_core import script
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.programs.axe_core import script
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -9,13 +9,13 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from restante.models.members import Role
-from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.world import verbs
 from tests.browser.seeded_server import TENANT, ask_about_review, seeded_server
-from tests.support.axe_core import found_by, script
-from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.programs.axe_core import found_by, script
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.unavailable import skip_if_unavailable
 
 WIDTH, HEIGHT = 390, 844
 

@@ -8,7 +8,7 @@ from playwright.sync_api import Browser, expect
 
 from tests.blueprints.support.world import verbs
 from tests.browser.seeded_server import TENANT, seeded_server
-from tests.support.chromium import STEP_MILLISECONDS
+from tests.support.programs.chromium import STEP_MILLISECONDS
 
 
 def test_suggestions_and_chips_lead_to_the_event(browser: Browser, tmp_path: Path) -> None:

@@ -12,11 +12,11 @@ from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import NullPool, create_engine, update
 
 from restante.models.members import MemberSession
-from testkit.ports import free_port
-from testkit.serving import RestanteCommand, Served
 from tests.docs.pages import ROOT, blocks
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.gitea import OWNER, PASSWORD, Gitea, run_gitea
+from tests.support.ports import free_port
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.gitea import OWNER, PASSWORD, Gitea, run_gitea
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the sign-in for each identity provider"),

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from testkit.ports import free_port
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import skip_if_unavailable
-from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.identity_providers import (
+from tests.support.ports import free_port
+from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.programs.identity_providers import (
     RunningProvider,
     start_mock_provider,
     start_npm_provider,
 )
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
 
 PEOPLE = [
     {"sub": "ops", "email": "ops@example.com", "email_verified": True},

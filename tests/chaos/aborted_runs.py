@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import say
+from tests.support.programs.unavailable import Unavailable
 
 ABORTED = 3
 """The exit code of an aborted run. 1 means a violation and 2 a usage error."""

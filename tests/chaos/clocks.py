@@ -9,8 +9,8 @@ import random
 import re
 from pathlib import Path
 
-from testkit import debian
-from testkit.unavailable import Unavailable
+from tests.support.programs import debian
+from tests.support.programs.unavailable import Unavailable
 
 MOST_HOURS = 14.0
 HOSTS = 3

@@ -19,7 +19,7 @@ from restante.models.inbox import (
     OrderingKey,
     ScheduledEvent,
 )
-from testkit.entries import find_wrong_entries
+from tests.support.databases.entries import find_wrong_entries
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

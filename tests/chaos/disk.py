@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from testkit.unavailable import run
+from tests.support.programs.unavailable import run
 
 MIB = 1024 * 1024
 SMALL_MIB = 1_024

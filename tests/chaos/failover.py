@@ -27,16 +27,21 @@ from typing import Any
 from restante.lifecycle import State
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.ports import free_port
-from testkit.servers import Server
-from testkit.serving import RestanteCommand, Served, UnforkedServer
-from testkit.waiting import wait_until
 from tests.acceptance.deployment import Deployment, call
 from tests.acceptance.seeds import say
 from tests.chaos.checker import Violation
 from tests.chaos.proxy import Proxy
 from tests.chaos.system import BROKEN, node_settings
-from tests.support.replication import promote, replicate, start_replicable, wait_until_caught_up
+from tests.support.databases.replication import (
+    promote,
+    replicate,
+    start_replicable,
+    wait_until_caught_up,
+)
+from tests.support.databases.servers import Server
+from tests.support.ports import free_port
+from tests.support.serving import RestanteCommand, Served, UnforkedServer
+from tests.support.waiting import wait_until
 
 DATABASE = "restante"
 WAIT_SECONDS = 60.0

@@ -15,14 +15,14 @@ from sqlalchemy import Connection, NullPool, create_engine, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from restante.callbacks.callbacks import CallbackTransition
-from testkit.servers import Server
-from testkit.serving import Served
-from testkit.waiting import wait_until
 from tests.chaos.disk import filled
 from tests.chaos.group_faults import IN_A_GROUP, Fault
 from tests.chaos.proxy import NetworkFault, Proxy
 from tests.chaos.socket_owner import opened_by
 from tests.chaos.system import SystemUnderTest
+from tests.support.databases.servers import Server
+from tests.support.serving import Served
+from tests.support.waiting import wait_until
 
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.2, 2.5
 FEW_CONNECTIONS = 12

@@ -7,12 +7,12 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from testkit.group import Group
-from testkit.servers import Server
-from testkit.waiting import wait_until
 from tests.chaos.proxy import NetworkFault
 from tests.chaos.socket_owner import opened_by
 from tests.chaos.system import SystemUnderTest
+from tests.support.databases.group import Group
+from tests.support.databases.servers import Server
+from tests.support.waiting import wait_until
 
 CHOOSING_SECONDS = 60.0
 MEMBERS = "SELECT 1 FROM performance_schema.replication_group_members"

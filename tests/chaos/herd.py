@@ -35,11 +35,11 @@ from restante.models.inbox import Inbox
 from restante.permissions.scopes import parse_scope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.processes import raise_open_file_limit
-from testkit.servers import start
-from testkit.serving import SECRET_KEY, RestanteCommand, Served, UnforkedServer
-from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
+from tests.support.databases.servers import start
+from tests.support.processes import raise_open_file_limit
+from tests.support.programs.unavailable import Unavailable
+from tests.support.serving import SECRET_KEY, RestanteCommand, Served, UnforkedServer
 
 HOST = "127.0.0.1"
 OPENING = 200

@@ -18,12 +18,12 @@ from typing import Any
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.servers import start
-from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import Unavailable
 from tests.acceptance.deployment import Deployment, call
 from tests.acceptance.seeds import say
 from tests.chaos.restored_features import drill_features
+from tests.support.databases.servers import start
+from tests.support.programs.unavailable import Unavailable
+from tests.support.serving import RestanteCommand, Served
 
 BEFORE, LOST, AFTER = 6, 5, 12
 """Events before the backup, in the time that is lost, and after it: more than were lost."""

@@ -15,11 +15,11 @@ from pathlib import Path
 
 from restante.storage.engine import make_engine
 from restante_server import migrate
-from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.run import Report, run_faults
 from tests.chaos.system import SystemUnderTest, Workload, system
-from tests.support.schemas import write_next_release
+from tests.support.databases.schemas import write_next_release
+from tests.support.programs.unavailable import Unavailable
 
 
 def roll(deployment: SystemUnderTest, seconds: float) -> Report:

@@ -20,8 +20,6 @@ from typing import Any
 
 from sqlalchemy.exc import DBAPIError
 
-from testkit.unavailable import Unavailable
-from testkit.waiting import WaitTimeout, wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
 from tests.chaos.aborted_runs import ABORTED, folder_of_run
@@ -34,6 +32,8 @@ from tests.chaos.faults import CRASHES, FAULTS_BY_BACKEND, ON_SMALL_DISKS, injec
 from tests.chaos.history import Call
 from tests.chaos.producer import BAD_WEBHOOK_ATTEMPTS
 from tests.chaos.system import SystemUnderTest, Workload, system
+from tests.support.programs.unavailable import Unavailable
+from tests.support.waiting import WaitTimeout, wait_until
 
 QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5

@@ -7,9 +7,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from testkit.group import Group, start_group
-from testkit.servers import Server, start
 from tests.chaos.proxy import Proxy
+from tests.support.databases.group import Group, start_group
+from tests.support.databases.servers import Server, start
 
 USER = "mail"
 SETTLED_SECONDS = 60.0

@@ -20,18 +20,6 @@ from sqlalchemy import text
 from restante.ids import Prefix, decode_id, encode_id
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.servers import Server
-from testkit.serving import (
-    RESTANTE,
-    ROOT,
-    RestanteCommand,
-    Served,
-    UnforkedServer,
-    environment,
-    scratch,
-)
 from tests.acceptance.accounts import Accounts, create_accounts_in
 from tests.chaos.clocks import off_by
 from tests.chaos.database_state import DatabaseState, read_database_state
@@ -41,7 +29,19 @@ from tests.chaos.producer import PROJECT
 from tests.chaos.proxy import Proxy
 from tests.chaos.storage import Storage, start_storage
 from tests.chaos.webhooks import Receiver, Webhooks
-from tests.support.databases import inspection_engine
+from tests.support.databases.per_worker import inspection_engine
+from tests.support.databases.servers import Server
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.serving import (
+    RESTANTE,
+    ROOT,
+    RestanteCommand,
+    Served,
+    UnforkedServer,
+    environment,
+    scratch,
+)
 
 DATABASE = "restante"
 RETENTION_SECONDS = 5

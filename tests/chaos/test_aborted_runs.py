@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.waiting import WaitTimeout
 from tests.chaos.aborted_runs import folder_of_run
+from tests.support.waiting import WaitTimeout
 
 
 def break_off() -> None:

@@ -6,9 +6,9 @@ import os
 import subprocess
 import sys
 
-from testkit.unavailable import skip_if_unavailable
 from tests.chaos.clocks import off_by
 from tests.chaos.system import BROKEN
+from tests.support.programs.unavailable import skip_if_unavailable
 
 
 def test_sleep_works_with_skewed_clock() -> None:

@@ -14,11 +14,11 @@ from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.mysql.lost_commits import LostCommitDetector
 from restante.storage.transaction import Database
-from testkit.serving import RestanteCommand, Served
-from testkit.waiting import wait_until
 from tests.acceptance.deployment import Deployment, call
 from tests.chaos.failover import Accepted, History, Replicated, replicated
-from tests.support.replication import wait_until_caught_up
+from tests.support.databases.replication import wait_until_caught_up
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="fails over to a real replica under load")
 

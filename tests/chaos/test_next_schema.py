@@ -15,9 +15,9 @@ import pytest
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
-from testkit.serving import RestanteCommand, Served
 from tests.acceptance.deployment import Deployment, call, fetch_token
-from tests.support.schemas import write_next_release
+from tests.support.databases.schemas import write_next_release
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.version_matrix(reason="runs this release on the next one's schema")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from testkit.serving import UnforkedServer
-from testkit.waiting import wait_until
+from tests.support.serving import UnforkedServer
+from tests.support.waiting import wait_until
 
 
 def test_node_loads_sitecustomize_from_its_pythonpath(tmp_path: Path) -> None:

@@ -13,9 +13,9 @@ from contextlib import closing
 
 import pytest
 
-from testkit.waiting import wait_until
 from tests.chaos.proxy import SLOW_SECONDS, NetworkFault, Proxy
 from tests.chaos.socket_owner import opened_by
+from tests.support.waiting import wait_until
 
 
 class Echo:

@@ -8,9 +8,9 @@ from typing import Any, NoReturn
 
 import pytest
 
-from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed
 from tests.chaos import herd, rolling, run
+from tests.support.programs.unavailable import Unavailable
 
 
 def nowhere(*args: Any, **kwargs: Any) -> NoReturn:

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from testkit.waiting import wait_until
 from tests.acceptance.seeds import say
 from tests.chaos import run
 from tests.chaos.faults import CRASHES
 from tests.chaos.history import Outcome
 from tests.chaos.run import run_faults
 from tests.chaos.system import Workload, system
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="injects faults under load for minutes")
 

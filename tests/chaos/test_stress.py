@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from sqlalchemy import make_url
 
-from testkit.servers import Server
-from testkit.waiting import wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.history import Outcome
 from tests.chaos.run import check_run
 from tests.chaos.stress import WORKLOAD
 from tests.chaos.system import system
+from tests.support.databases.servers import Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="runs random concurrent writes on each database")
 

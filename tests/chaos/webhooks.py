@@ -28,13 +28,13 @@ from restante.models.callbacks import Callback, CallbackChallenge
 from restante.models.inbox import InboxEvent
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.ports import free_port
 from tests.blueprints.support.callbacks import right
 from tests.chaos.history import Journal
 from tests.chaos.producer import BAD_WEBHOOK_TYPE
 from tests.chaos.storage import Storage
 from tests.restante.callbacks.fakes import Hooks
 from tests.restante.egress.servers import read_request
+from tests.support.ports import free_port
 
 HOST = "localhost"
 REFUSED_SHARE = 0.03

@@ -17,12 +17,12 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from restante_server.cli.demo import FIRST_EVENT
-from testkit.ports import free_port, is_listening
-from testkit.processes import Process
-from testkit.serving import RestanteProcess, copy_sqlite_template, environment
-from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, Block
 from tests.docs.transcripts import SERVED_AT, assert_alike, pattern
+from tests.support.ports import free_port, is_listening
+from tests.support.processes import Process
+from tests.support.serving import RestanteProcess, copy_sqlite_template, environment
+from tests.support.waiting import wait_until
 
 WAIT_FOR_RECEIVER = (
     "curl -so /dev/null --retry 60 --retry-delay 1 --retry-connrefused 127.0.0.1:8001"

@@ -9,10 +9,10 @@ import subprocess
 from dataclasses import replace
 from pathlib import Path
 
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT, Block
 from tests.sdk.fake_responses import AGENT, SECRET
-from tests.support.mcp_clients import launch
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 
 
 def use_cached_frameworks(block: Block, folder: Path) -> Block:
@@ -54,7 +54,7 @@ def _assert_locked(requirements: list[str]) -> None:
 
 
 def run_with_frameworks(module: str, folder: Path) -> list[str]:
-    """Run a program of `tests/support/mcp_clients` without a server, and return its output lines."""
+    """Run a program of `tests/support/programs/mcp_clients` without a server, and return its output lines."""
     python = skip_if_unavailable(launch.install_frameworks)
     variables = {
         "PYTHONPATH": os.pathsep.join([str(ROOT / "sdk/python"), str(ROOT)]),

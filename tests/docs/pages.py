@@ -5,7 +5,7 @@ The words after a code block's language say how it is tested. Readers do not see
     ```sh                       test_guides.py runs it against the demo server.
     ```sh background            It keeps running, as in a second terminal.
     ```sh frameworks            Its `python3 -m venv` and `pip install` use a cached environment with
-                                the packages in tests/support/mcp_clients/requirements.in.
+                                the packages in tests/support/programs/mcp_clients/requirements.in.
     ```python file=agent.py     It is saved under this name before the next command runs. A file
                                 that is in the repository must have exactly this content.
     ```text, ```json            After a command, this is its expected output. `…` matches any text.

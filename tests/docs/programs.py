@@ -6,11 +6,11 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from testkit.unavailable import run, skip_if_unavailable
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import Block, blocks
 from tests.sdk_js.node_tests import node
-from tests.support.a2a_clients.install import install_javascript_client
+from tests.support.programs.a2a_clients.install import install_javascript_client
+from tests.support.programs.unavailable import run, skip_if_unavailable
 
 INSTALL_A2A_CLIENT = "npm install @a2a-js/sdk"
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from restante.models.members import Role
-from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.a2a import settle
@@ -19,7 +18,8 @@ from tests.blueprints.support.world import verbs
 from tests.browser.seeded_server import TENANT, seeded_server
 from tests.docs.frameworks import run_with_frameworks
 from tests.docs.pages import ROOT
-from tests.support.mcp_clients import launch
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 
 # Handle every event twice, as the program does after a crash before the ack.
 HANDLE_TWICE = """

@@ -14,10 +14,10 @@ import pytest
 import yaml
 
 from restante_server.config import PREFIX, Settings
-from testkit import debian
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
+from tests.support.programs import debian
+from tests.support.programs.unavailable import skip_if_unavailable
 
 DEPLOY = ROOT / "deploy"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))

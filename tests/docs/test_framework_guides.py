@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.checkout import Checkout, follow, serve_demo
 from tests.docs.frameworks import run_with_frameworks, use_cached_frameworks
 from tests.docs.pages import ROOT, Block, blocks
-from tests.support.mcp_clients import launch
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
 
 pytestmark = [

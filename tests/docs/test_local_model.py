@@ -12,11 +12,11 @@ import pytest
 
 from restante_agent import Event, render_untrusted
 from restante_agent.types.inbox import Producer
-from testkit.waiting import wait_until
 from tests.docs.test_outage_guides import GuideAgent
 from tests.sdk.real_server import Server
-from tests.support.local_model import LocalModel
+from tests.support.programs.local_model import LocalModel
 from tests.support.prompt_texts import JAPANESE, RUSSIAN
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.large_download(reason="needs llama.cpp and a model"),

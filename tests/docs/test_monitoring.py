@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from restante_server.metrics import Metrics
-from testkit.debian import promtool
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT
+from tests.support.programs.debian import promtool
+from tests.support.programs.unavailable import skip_if_unavailable
 
 PROMETHEUS = ROOT / "deploy" / "prometheus"
 RULES = yaml.safe_load((PROMETHEUS / "restante.rules.yml").read_text())

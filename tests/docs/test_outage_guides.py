@@ -14,14 +14,14 @@ from typing import Any
 import pytest
 
 from restante_agent import Publication
-from testkit.processes import Process
-from testkit.unavailable import run, skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks
 from tests.docs.test_framework_guides import openai_variables
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.mcp_clients import launch
+from tests.support.processes import Process
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import run, skip_if_unavailable
 from tests.support.scripted_model import TOO_LONG, Blocks, Model, ProviderError, Reply, serve_model
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats an outage for each agent framework"),

@@ -20,13 +20,13 @@ from sqlalchemy import Engine, NullPool, create_engine, text
 
 from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue
-from testkit.postgres import PostgresServer
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.command_words import PROGRAMS
 from tests.docs.pages import ROOT, Block, blocks
-from tests.support import node_postgres
-from tests.support.npm import node
+from tests.support.databases.postgres import PostgresServer
+from tests.support.programs import node_postgres
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
 
 THIS_FILE = "tests/docs/test_outbox_pages.py"
 AGENT_CLI = PROGRAMS["restante-agent"]

@@ -12,17 +12,17 @@ from uuid import uuid4
 
 import pytest
 
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.docs.checkout import Checkout, serve_demo
 from tests.docs.pages import ROOT, blocks
 from tests.docs.transcripts import SERVED_AT, pattern
 from tests.support.github import FINDING, REVIEW, review
-from tests.support.mcp_clients import launch
 from tests.support.phone import Phone, open_phone
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Model, serve_model
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents")
 

@@ -13,12 +13,12 @@ import httpx
 import pytest
 
 from restante.callbacks.secrets import compute_challenge_response
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import SECRET
 from tests.docs.checkout import Checkout, serve_demo
 from tests.docs.pages import ROOT, blocks
 from tests.docs.transcripts import pattern
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
 
 START, REGISTER, PUBLISH, RECEIVED, RECEIVER = (
     block.text

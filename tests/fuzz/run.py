@@ -16,16 +16,16 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from testkit.ports import free_port
-from testkit.servers import start
-from testkit.serving import RestanteCommand, Served, UnforkedServer
-from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
 from tests.blueprints.support.world import open_world
 from tests.fuzz import raw_http
 from tests.fuzz.campaign import Campaign
 from tests.fuzz.targets import Targets
 from tests.fuzz.transports import HTTPTransport
+from tests.support.databases.servers import start
+from tests.support.ports import free_port
+from tests.support.programs.unavailable import Unavailable
+from tests.support.serving import RestanteCommand, Served, UnforkedServer
 
 MAX_GROWTH_KIB = 96 * 1024
 """Allowed memory growth of all workers after the first round. Python keeps memory from large bodies."""

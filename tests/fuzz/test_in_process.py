@@ -8,8 +8,8 @@ from tests.blueprints.support.world import open_world
 from tests.fuzz.campaign import Campaign
 from tests.fuzz.targets import Targets
 from tests.fuzz.transports import WSGITransport, record_injected_sql
-from tests.support.databases import TestDatabase
-from tests.support.session import known_url
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.session import known_url
 
 pytestmark = pytest.mark.long_simulation(reason="fuzzes every endpoint")
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import yaml
 
-from testkit import debian
-from testkit.unavailable import run
+from tests.support.programs import debian
+from tests.support.programs.unavailable import run
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = ROOT / "deploy" / "docker" / "Dockerfile"

@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from testkit import debian
-from testkit.waiting import wait_until
 from tests.docs.test_deploy import find_blocks
 from tests.image.build import COMPOSE_FILE, ROOT
+from tests.support.programs import debian
+from tests.support.waiting import wait_until
 
 AGENT = Path(sys.executable).with_name("restante-agent")
 URL = "http://127.0.0.1:8000"

@@ -12,9 +12,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from testkit import debian
-from testkit.unavailable import Unavailable
 from tests.image.build import SUITE, build_images
+from tests.support.programs import debian
+from tests.support.programs.unavailable import Unavailable
 
 PROGRAMS = ("buildah", "mmdebstrap", "docker", "dockerd", "ip", "unshare")
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from threading import Lock, Thread
 from typing import Literal
 
-from testkit.waiting import wait_until
+from tests.support.waiting import wait_until
 
 Part = Literal["request", "response"]
 

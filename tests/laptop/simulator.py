@@ -27,17 +27,17 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Publication
 from restante_agent.types import Receipt
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.serving import RestanteCommand, UnforkedServer
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.blueprints.console.support.html import parse
 from tests.chaos.clocks import install_faketime
 from tests.laptop.network import Network
 from tests.sdk.cli.test_login import Member
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, UnforkedServer
+from tests.support.waiting import wait_until
 
 T = TypeVar("T")
 

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from testkit.unavailable import skip_if_unavailable
 from tests.laptop.simulator import Laptop, Simulation, wait_for
 from tests.sdk_js.node_tests import with_package
-from tests.support.npm import node
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.long_simulation(reason="lets two workers lose their leases in turn")
 

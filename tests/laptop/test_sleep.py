@@ -8,10 +8,10 @@ import psutil
 import pytest
 from filelock import FileLock
 
-from testkit.processes import is_running
 from tests.laptop.network import Loss, Part
 from tests.laptop.simulator import DAY, MINUTE, NIGHT, Laptop, Simulation, wait_for
 from tests.sdk.real_server import COMMAND
+from tests.support.processes import is_running
 
 pytestmark = pytest.mark.long_simulation(reason="simulates nights and power cuts on a laptop")
 

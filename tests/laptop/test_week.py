@@ -14,9 +14,9 @@ from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
 from restante.members.accounts import get_member_by_email
 from restante.models.members import MemberChannel
-from testkit.serving import SECRET_KEY
 from tests.laptop.simulator import HOUR, MINUTE, PERSON, Laptop, Simulation, wait_for
-from tests.support.ntfy import NtfyServer, run_ntfy
+from tests.support.programs.ntfy import NtfyServer, run_ntfy
+from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.long_simulation(reason="simulates many nights on a laptop")
 

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from testkit.unavailable import skip_if_unavailable
 from tests.laptop.simulator import NIGHT, RESULT, Laptop, Simulation
 from tests.sdk_js.node_tests import with_package
-from tests.support.npm import node
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
 
 PYTHON = f"""
 import os, pathlib, sys

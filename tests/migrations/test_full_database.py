@@ -31,12 +31,12 @@ from restante.storage.migrate import VERSION_TABLE
 from restante_server.app_root import MIGRATIONS
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.migrate import upgrade
-from testkit.factories import AgentInbox, Event, make_tenant
 from tests.blueprints.console.questions.test_default_inbox import find_inbox, log_in
 from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.world import World, open_world
 from tests.browser.pages import pages_of
+from tests.support.factories import AgentInbox, Event, make_tenant
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.app_root import MIGRATIONS
 from restante_server.migrate import migration_context, upgrade
-from testkit.factories import make_tenant
+from tests.support.factories import make_tenant
 
 ENVELOPE = '{"title":"é \\"kind\\":\\"operator\\"","producer":{"kind":"%s","id":"a","name":"%s"}}'
 

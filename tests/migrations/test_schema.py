@@ -17,8 +17,8 @@ from restante.models.base import TABLE_PREFIX
 from restante.storage.engine import make_engine
 from restante_server.migrate import migration_context, upgrade
 from tests.architecture.sources import ROOT
-from tests.support.databases import create_migrated
-from tests.support.schemas import parts
+from tests.support.databases.per_worker import create_migrated
+from tests.support.databases.schemas import parts
 
 pytestmark = pytest.mark.quick
 

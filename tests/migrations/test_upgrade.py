@@ -22,10 +22,10 @@ from restante.storage.migrate import SchemaError
 from restante.storage.upgrade import exclusive_transaction, find_lock_holder
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
-from testkit.ports import free_port
-from testkit.serving import environment
-from tests.support.databases import create_empty
-from tests.support.schemas import parts, write_next_release
+from tests.support.databases.per_worker import create_empty
+from tests.support.databases.schemas import parts, write_next_release
+from tests.support.ports import free_port
+from tests.support.serving import environment
 
 pytestmark = pytest.mark.slow
 

@@ -13,10 +13,10 @@ from restante.lifecycle import State
 from restante.models.a2a import A2AMessage, A2ATask
 from restante.models.coordination import Assignment
 from restante.models.inbox import BlockedEvent, EventFailure, Inbox, LeaseLapse, OrderingKey
-from testkit.entries import find_wrong_entries
 from tests.model.driver import Driver
 from tests.model.reference.events import ACTIVE
 from tests.model.reference.model import Model
+from tests.support.databases.entries import find_wrong_entries
 
 _select_all = cache(select)
 

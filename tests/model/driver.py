@@ -48,8 +48,6 @@ from restante.reporting.waits import get_receipt_with_reason
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
-from testkit.factories import make_tenant, pass_time
-from testkit.serving import SECRET_KEY
 from tests.blueprints.support.a2a import build_message
 from tests.model.messages import (
     AGENTS,
@@ -71,7 +69,9 @@ from tests.model.messages import (
 from tests.restante.a2a.support import ASK_FOR_INPUT
 from tests.restante.coordination import memory_helpers
 from tests.restante.quarantine.factories import admin_of, work_off
-from tests.support.databases import TestDatabase, empty_tables
+from tests.support.databases.per_worker import TestDatabase, empty_tables
+from tests.support.factories import make_tenant, pass_time
+from tests.support.serving import SECRET_KEY
 
 REASON = "test"
 CONSUMER = "laptop"

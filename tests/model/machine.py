@@ -19,7 +19,7 @@ from tests.model.driver import Driver
 from tests.model.messages import Refused
 from tests.model.operations import Call, choose_call, choose_features
 from tests.model.reference.model import Model
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 class Machine(RuleBasedStateMachine):

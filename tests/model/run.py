@@ -13,8 +13,8 @@ from collections import Counter
 
 from tests.acceptance.seeds import drawn_seed, say
 from tests.model.search import search
-from tests.support.databases import TestDatabase, create_with_tables
-from tests.support.session import KINDS, ServersOfRun
+from tests.support.databases.per_worker import TestDatabase, create_with_tables
+from tests.support.databases.session import KINDS, ServersOfRun
 
 SEQUENCES_PER_ROUND = 20
 

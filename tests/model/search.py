@@ -15,7 +15,7 @@ from hypothesis.stateful import run_state_machine_as_test
 from tests.model.machine import Machine
 from tests.model.messages import Message, Request, Settle
 from tests.model.operations import Call
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 STEPS_PER_SEQUENCE = 50
 

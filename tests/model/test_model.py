@@ -8,7 +8,7 @@ from tests.model.machine import replay
 from tests.model.messages import Message
 from tests.model.reference.model import Model
 from tests.model.search import Failure, search
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 @pytest.mark.long_simulation(reason="runs random sequences of operations")

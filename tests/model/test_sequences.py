@@ -6,7 +6,7 @@ import pytest
 
 from tests.model.machine import replay
 from tests.model.messages import Claim, Message, Resume, Settle, Work
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

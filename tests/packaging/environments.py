@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from testkit import unavailable
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.waiting import wait_until
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs import unavailable
+from tests.support.waiting import wait_until
 
 
 def build(project: Path, target: str, folder: Path) -> Path:

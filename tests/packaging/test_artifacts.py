@@ -16,9 +16,8 @@ from build_dist import build_packages
 from markdown_it import MarkdownIt
 
 from restante import __version__
-from testkit import unavailable
 from tests.packaging.environments import find_distributions, install_from_index, run, serving
-from tests.support import npm
+from tests.support.programs import npm, unavailable
 
 pytestmark = [
     pytest.mark.large_download(reason="installs each package with its dependencies"),

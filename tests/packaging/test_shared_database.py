@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from sqlalchemy import inspect
 
-from testkit.serving import environment
 from tests.docs.pages import ROOT, blocks
-from tests.support.databases import inspection_engine
+from tests.support.databases.per_worker import inspection_engine
+from tests.support.serving import environment
 
 pytestmark = pytest.mark.large_download(
     reason="installs a second application with its dependencies"

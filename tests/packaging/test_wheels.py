@@ -32,14 +32,14 @@ from restante.auth.oauth import assertions
 from restante.auth.oauth.device_approval import approve
 from restante.models.members import Role
 from restante_server.config import Settings
-from testkit import unavailable
-from testkit.waiting import wait_until
 from tests.architecture.sources import ROOT
 from tests.blueprints.oauth.login_helpers import make_approver
 from tests.browser.live_demo import do_admin_jobs, live_demo, load_sample_data
 from tests.packaging.environments import build, install_from_index, run, serving
-from tests.support.chromium import chromium
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.programs import unavailable
+from tests.support.programs.chromium import chromium
+from tests.support.waiting import wait_until
 
 SEMANTIC = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z.-]+)?")
 CHECK_PAGES = """

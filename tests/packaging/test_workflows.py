@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import subprocess
 
-from testkit import conda
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT
+from tests.support.programs import conda
+from tests.support.programs.unavailable import skip_if_unavailable
 
 
 def test_actionlint_accepts_the_workflows() -> None:

@@ -18,12 +18,12 @@ import pytest
 from restante_agent import ConfigurationError
 from restante_agent._internal import files
 from restante_agent._internal.state_directory import consumer_name
-from testkit.processes import is_running
-from testkit.waiting import wait_until
 from tests.portability.simulation import simulate
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import served
+from tests.support.processes import is_running
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,7 @@ with get_handler_context().waiting():
 STOPPED_COMMAND = """
 import os, sys
 from restante_agent.listener.child_process import ChildProcess
-from testkit.waiting import wait_until
+from tests.support.waiting import wait_until
 inner = "import os, time; print(os.getpid(), flush=True); time.sleep(60)"
 outer = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {inner!r}])"
 child = ChildProcess([sys.executable, "-c", outer], os.environ, stdin=b"")

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from testkit.serving import UnforkedServer
-from testkit.waiting import wait_until
 from tests.architecture.sources import SERVER, files, name
 from tests.portability.simulation import simulate
 from tests.sdk.mcp.test_exit import StdioServer
 from tests.sdk.real_server import Account
+from tests.support.serving import UnforkedServer
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.slow

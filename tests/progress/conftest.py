@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.progress.endpoint import Endpoint
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 @pytest.fixture

@@ -15,10 +15,10 @@ from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante_agent import Delivery
 from restante_agent.callbacks import Receiver
-from testkit.factories import make_tenant, pass_time
 from tests.blueprints.support.callbacks import SECRET, http, right
 from tests.progress.scenarios import Ending
 from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.support.factories import make_tenant, pass_time
 
 MINUTE, HOUR = 60, 3600
 TIMEOUT_SECONDS = 10

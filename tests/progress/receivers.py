@@ -13,10 +13,10 @@ from sqlalchemy import select
 from restante.ids import Prefix, decode_id
 from restante.models.inbox import EventFailure
 from restante_agent.cli.main import main
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Server
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
 
 _PYTHON_RECEIVER = """
 import os

@@ -9,7 +9,6 @@ import pytest
 
 from restante.egress.errors import FailureCause
 from restante_agent.outbox import relay
-from testkit.waiting import wait_until
 from tests.progress.endpoint import HOUR, Answer, Endpoint
 from tests.progress.handler import handle
 from tests.progress.outbox import run_relay
@@ -23,6 +22,7 @@ from tests.progress.workers import (
     serve_service,
     start_agent,
 )
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(params=SCENARIOS)

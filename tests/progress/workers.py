@@ -11,14 +11,14 @@ from pathlib import Path
 from threading import Thread
 
 from restante_agent import Publication
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.progress.receivers import RECEIVERS, CallbackServer
 from tests.progress.scenarios import Ending, Response, Service
 from tests.sdk.real_server import PROJECT, Account
 from tests.sdk_js.node_tests import with_package
-from tests.support.npm import node
+from tests.support.processes import Process
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 PATIENCE_SECONDS = 120
 VERBS = ("read", "claim", "publish", "callback")

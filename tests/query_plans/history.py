@@ -13,7 +13,7 @@ from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.models.types import ConvertedText, without_conversion
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
-from testkit.factories import AgentInbox
+from tests.support.factories import AgentInbox
 
 AT = object()
 """Stands for the time of the row."""

@@ -18,9 +18,9 @@ from restante.models.sources import Outcome, Source, SourceCount
 from restante.schedules.manage import list_self_paused
 from restante.sources.counts import list_refusing_sources
 from restante.storage.clock import database_now
-from testkit.factories import make_tenant
-from testkit.plans import cost_of, freeze_statistics
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of, freeze_statistics
+from tests.support.factories import make_tenant
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 ROWS = 1_000

@@ -14,8 +14,8 @@ from restante.audit.listing import list_entries
 from restante.ids import new_id
 from restante.models.audit import AuditEntry
 from restante.storage.clock import database_now
-from testkit.plans import cost_of
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 ENTRIES = 6_000

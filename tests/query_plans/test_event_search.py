@@ -22,10 +22,10 @@ from restante.reporting.event_search import list_tenant_events
 from restante.reporting.id_search import complete_event_id
 from restante.reporting.search_terms import load_event_values
 from restante.storage.clock import database_now
-from testkit.factories import make_tenant, set_rules
-from testkit.large_inbox import Amounts, fill
-from testkit.plans import cost_of
-from tests.support.databases import TestDatabase
+from tests.support.databases.large_inbox import Amounts, fill
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of
+from tests.support.factories import make_tenant, set_rules
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 PAGE = 25

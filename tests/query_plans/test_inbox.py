@@ -9,11 +9,11 @@ import orjson
 import pytest
 
 from restante.inbox.leasing.claim import ClaimOptions
-from testkit.factories import make_tenant, set_rules
-from testkit.large_inbox import Amounts, Large, fill
-from testkit.plans import cost_of, faults, plan
-from testkit.row_budgets import GUARDS, tried
-from tests.support.databases import TestDatabase, create_with_tables
+from tests.support.databases.large_inbox import Amounts, Large, fill
+from tests.support.databases.per_worker import TestDatabase, create_with_tables
+from tests.support.databases.plans import cost_of, faults, plan
+from tests.support.databases.row_budgets import GUARDS, tried
+from tests.support.factories import make_tenant, set_rules
 
 pytestmark = [
     pytest.mark.slow,

@@ -29,8 +29,8 @@ from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.storage.clock import database_now
-from testkit.plans import cost_of, freeze_statistics, save_row_counts
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 AGENTS = 3_000

@@ -11,11 +11,11 @@ from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.state.cancel import cancel_for_removal
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Event, pass_time
-from testkit.large_inbox import Amounts, fill
-from testkit.plans import cost_of
 from tests.query_plans.history import add_history
 from tests.races.verbs import resuming
+from tests.support.databases.large_inbox import Amounts, fill
+from tests.support.databases.plans import cost_of
+from tests.support.factories import AgentInbox, Event, pass_time
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 

@@ -13,9 +13,9 @@ from restante.ids import new_id
 from restante.models.coordination import AgentMemory, MemoryEntry
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant
-from testkit.plans import cost_of
 from tests.restante.coordination.memory_helpers import make_memory_agent
+from tests.support.databases.plans import cost_of
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 KEYS = 4_000

@@ -23,8 +23,8 @@ from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.storage.clock import database_now
-from testkit.plans import cost_of, freeze_statistics, save_row_counts
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of, freeze_statistics, save_row_counts
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 EVENTS = 6_000

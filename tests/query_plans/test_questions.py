@@ -12,9 +12,9 @@ from restante.members.accounts import create_member
 from restante.models.members import Role
 from restante.questions import listing
 from restante.questions.answerers import set_answerers
-from testkit.factories import make_tenant
-from testkit.plans import cost_of
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of
+from tests.support.factories import make_tenant
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 

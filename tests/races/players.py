@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from restante.context import EngineContext, context
 from restante.storage.clock import clock_offset
 from restante.storage.transaction import Database, run_before_commit
-from tests.support.locks import connection_id, wait_until_blocked
+from tests.support.databases.locks import connection_id, wait_until_blocked
 
 T = TypeVar("T")
 TIMEOUT_SECONDS = 20

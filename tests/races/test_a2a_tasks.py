@@ -7,10 +7,10 @@ import pytest
 from restante.a2a.errors import TaskNotCancelable, UnsupportedOperation
 from restante.inbox.leasing.settle import Ack, settle_one
 from restante.lifecycle import State
-from testkit.factories import AgentInbox
 from tests.races.players import Player
 from tests.races.verbs import Work, acking, cancelling, claiming
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.servers_only
 

@@ -6,9 +6,9 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, claiming, ids, later
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 

@@ -21,9 +21,9 @@ from restante.lifecycle import State
 from restante.models.accounts import ClientStatus, GrantedScope, PrincipalKind
 from restante.models.members import Role
 from restante.operations.offboarding import set_status
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import Work, claiming, ids
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
 AGENT = PrincipalKind.AGENT

@@ -11,9 +11,9 @@ from restante.errors import EventFinal
 from restante.ids import Prefix, encode_id
 from restante.inbox.state import transitions
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Event, Tenant
 from tests.races.players import Player, at_once, stop_before
 from tests.races.verbs import acking, asking, cancelling, claiming, later, publishing, scavenging
+from tests.support.factories import AgentInbox, Event, Tenant
 
 pytestmark = pytest.mark.servers_only
 

@@ -18,8 +18,8 @@ from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
 from restante.models.coordination import Assignment, AssignmentState, RoutingPolicy
 from restante_server.engine_context import FOLLOWERS
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, at_once
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = pytest.mark.servers_only
 

@@ -19,11 +19,11 @@ from restante.egress.policy import Policy
 from restante.errors import CallbackConflict, RateLimited
 from restante.models.callbacks import CallbackMode
 from restante.storage.lookups import lock_principal
-from testkit.factories import make_tenant
 from tests.blueprints.support.callbacks import SECRET, URL
 from tests.races.players import Player, stop_after
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 
 
 def together(*works: Callable[[], Any]) -> list[Any]:

@@ -6,9 +6,9 @@ import pytest
 
 from restante.inbox.leasing import claim_order
 from restante.lifecycle import State
-from testkit.factories import AgentInbox
 from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import acking, cancelling, claiming, ids, publishing
+from tests.support.factories import AgentInbox
 
 pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restante.inbox.leasing import claim as claim_module
-from testkit.factories import AgentInbox
 from tests.races.players import Player, at_once, stop_before
 from tests.races.verbs import claiming, ids
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.servers_only
 NAME = "n" * 16

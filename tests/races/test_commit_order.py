@@ -12,9 +12,9 @@ from sqlalchemy.orm import Session
 
 from restante.inbox import Published
 from restante.inbox.publishing.publish import publish
-from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 

@@ -10,9 +10,9 @@ from restante.inbox.leasing.settle import Ack
 from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import Postponed
-from testkit.factories import AgentInbox, Event, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, acking, publishing, renewing
+from tests.support.factories import AgentInbox, Event, Tenant
 from tests.support.groups import exchange_request, run_group
 
 pytestmark = pytest.mark.servers_only

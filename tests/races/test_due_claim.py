@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import claiming, ids, publishing, scavenging
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = pytest.mark.servers_only
 

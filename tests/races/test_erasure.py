@@ -9,9 +9,9 @@ import pytest
 from restante.erasure.events import erase
 from restante.errors import StaleClaim
 from restante.inbox.leasing.settle import Ack, settle_one
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player
-from tests.support.markers import find_marker
+from tests.support.databases.markers import find_marker
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
 

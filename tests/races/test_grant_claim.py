@@ -19,9 +19,9 @@ from restante.models.auth import Credential
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player
 from tests.races.verbs import Work, claiming, ids
+from tests.support.factories import AgentInbox, Event, pass_time
 
 pytestmark = pytest.mark.servers_only
 

@@ -19,11 +19,11 @@ from restante.inbox.state.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import TIMEOUT_SECONDS, Player
 from tests.races.verbs import acking, publishing
+from tests.support.databases.locks import connection_id, wait_until_blocked
+from tests.support.factories import AgentInbox, Tenant
 from tests.support.groups import exchange_request, publish_request, run_group
-from tests.support.locks import connection_id, wait_until_blocked
 
 pytestmark = pytest.mark.servers_only
 

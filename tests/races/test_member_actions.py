@@ -7,7 +7,6 @@ import pytest
 from restante.bulk import remaining
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from testkit.factories import AgentInbox
 from tests.races.players import Player
 from tests.races.verbs import (
     acking,
@@ -19,6 +18,7 @@ from tests.races.verbs import (
 )
 from tests.restante.bulk.test_canary import stop_canary_job
 from tests.restante.quarantine.factories import admin_of
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.servers_only
 with_and_without_key = pytest.mark.parametrize("key", [None, "k"])

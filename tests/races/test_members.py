@@ -15,9 +15,9 @@ from restante.members.manage import LastAdmin, disable_member, set_member_role
 from restante.members.oidc_claims import OidcIdentity
 from restante.members.oidc_users import sign_in_identity
 from restante.models.members import LinkPurpose, Member, MemberStatus, Role
-from testkit.factories import Tenant
 from tests.races.players import Player, stop_after
 from tests.races.verbs import Work
+from tests.support.factories import Tenant
 
 pytestmark = pytest.mark.servers_only
 

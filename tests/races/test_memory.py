@@ -23,7 +23,6 @@ from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from testkit.factories import AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.races.players import Player, at_once, stop_after, stop_before
 from tests.races.verbs import later, scavenging
 from tests.restante.coordination.memory_helpers import (
@@ -35,6 +34,7 @@ from tests.restante.coordination.memory_helpers import (
     since,
     version,
 )
+from tests.support.factories import AgentInbox, Event, Tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.servers_only
 

@@ -10,8 +10,8 @@ from restante.inbox.leasing.settle import Release, Renew, settle_one
 from restante.inbox.state import outages
 from restante.models.inbox import InboxOutage
 from restante.storage.transaction import retry_count
-from testkit.factories import AgentInbox, Event
 from tests.races.players import Player, stop_before
+from tests.support.factories import AgentInbox, Event
 
 pytestmark = pytest.mark.servers_only
 

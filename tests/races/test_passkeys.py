@@ -15,10 +15,10 @@ from restante.members.passkeys import PasskeyFailure, PasskeyResponse, list_pass
 from restante.members.relying_party import RelyingParty
 from restante.members.sessions import SignedIn, resume_session
 from restante.models.members import LinkPurpose, Member, Role
-from testkit.factories import make_tenant
 from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator
 from tests.races.players import Player
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 
 pytestmark = pytest.mark.servers_only
 PARTY = RelyingParty(ORIGIN, ["a-secret-key"])

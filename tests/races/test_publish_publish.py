@@ -11,9 +11,9 @@ from sqlalchemy.orm import Session
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
 

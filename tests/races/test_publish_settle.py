@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restante.lifecycle import State
-from testkit.factories import AgentInbox
 from tests.races.players import Player, at_once
 from tests.races.verbs import acking, cancelling, publishing, releasing
+from tests.support.factories import AgentInbox
 
 pytestmark = [pytest.mark.quick, pytest.mark.servers_only]
 

@@ -17,9 +17,9 @@ from restante.models.members import Member, Role
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, QuestionClosed, Reply, answer_question
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
 

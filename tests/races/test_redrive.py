@@ -6,9 +6,9 @@ import pytest
 
 from restante.lifecycle import State
 from restante.quarantine.redrive import NotQuarantined
-from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, archiving, claiming, ids, raising_the_floor, redriving
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = pytest.mark.servers_only
 

@@ -10,10 +10,10 @@ from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
 from restante.storage.transaction import retry_count
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player
 from tests.restante.quarantine.factories import work_off
 from tests.restante.test_combined_features import assign, load_assignment, remove
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
 

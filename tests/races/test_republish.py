@@ -11,8 +11,8 @@ from restante.audit.entries import IN_PROCESS
 from restante.errors import RepublishRefused
 from restante.models.members import Role
 from restante.quarantine.republish import republish
-from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = pytest.mark.servers_only
 

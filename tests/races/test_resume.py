@@ -11,10 +11,10 @@ from restante.lifecycle import State
 from restante.models.accounts import ClientStatus, PrincipalKind
 from restante.operations.offboarding import set_status
 from restante.permissions.scopes import TenantScope
-from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player, stop_before
 from tests.races.verbs import Work, cancelling, claiming, ids, publishing, resuming, scavenging
 from tests.restante.quarantine.factories import admin_of
+from tests.support.factories import AgentInbox, Event, pass_time
 
 pytestmark = pytest.mark.servers_only
 CLAIM_ID = "sleeping-claim"

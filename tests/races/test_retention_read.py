@@ -8,9 +8,9 @@ import pytest
 from restante.errors import CursorGone
 from restante.inbox.reading import read
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player, stop_after, stop_before
 from tests.races.verbs import archiving, claiming, raising_the_floor, reading
+from tests.support.factories import AgentInbox, Event, pass_time
 
 pytestmark = pytest.mark.servers_only
 

@@ -19,10 +19,10 @@ from restante.inbox.state.append import lock_inboxes
 from restante.models.base import metadata
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database, RetryTransaction
-from testkit.factories import Tenant, make_tenant, pass_time
-from testkit.servers import start
 from tests.races.players import Player
 from tests.races.verbs import publishing, scavenging
+from tests.support.databases.servers import start
+from tests.support.factories import Tenant, make_tenant, pass_time
 from tests.support.groups import publish_request, run_group
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only, pytest.mark.one_server("mariadb")]

@@ -12,8 +12,8 @@ from sqlalchemy.orm import Session
 from restante.coordination.posts import add_post, list_posts
 from restante.coordination.rooms import add_member, create_room, list_room_members, remove_member
 from restante.ids import Prefix, encode_id
-from testkit.factories import AgentInbox, Tenant
 from tests.races.players import at_once
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
 

@@ -25,9 +25,9 @@ from restante.schedules.manage import (
 )
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
 from restante.storage.transaction import RetryTransaction, retry_count
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, stop_after
 from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = pytest.mark.servers_only
 

@@ -11,9 +11,9 @@ from restante.errors import StaleClaim
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.state import timers
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Event
 from tests.races.players import Player, stop_before
 from tests.races.verbs import acking, cancelling, later, releasing, renewing, scavenging
+from tests.support.factories import AgentInbox, Event
 
 pytestmark = pytest.mark.servers_only
 

@@ -32,13 +32,13 @@ from restante.storage.transaction import Database
 from restante_server.jobs.base import Job
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.passes import run_inbox_timers
-from testkit.entries import find_wrong_entries
-from testkit.factories import AgentInbox, Tenant, pass_time
-from testkit.waiting import wait_until
 from tests.races.players import TIMEOUT_SECONDS, Player
 from tests.races.verbs import acking, asking, later, publishing
 from tests.restante.schedules.helpers import START, add_schedule, set_clock
+from tests.support.databases.entries import find_wrong_entries
+from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.groups import exchange_request, publish_request, run_group
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.servers_only
 

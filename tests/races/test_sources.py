@@ -21,9 +21,9 @@ from restante.sources.counts import add_count
 from restante.sources.delivery import Delivery
 from restante.sources.secrets import SourceSecrets
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant
-from testkit.serving import SECRET_KEY
 from tests.races.players import Player, at_once, stop_before
+from tests.support.factories import AgentInbox, Tenant
+from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.servers_only
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import acking, claiming, ids, publishing, releasing
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = pytest.mark.servers_only
 

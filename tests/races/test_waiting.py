@@ -18,9 +18,9 @@ from restante.inbox.state.awaited_events import NoOutcome
 from restante.models.notifications import Notification
 from restante.storage.transaction import Database
 from restante_server.engine_context import FOLLOWERS
-from testkit.factories import AgentInbox
 from tests.races.players import Player
 from tests.races.verbs import Work, acking, cancelling, claiming, ids, publishing
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.servers_only
 

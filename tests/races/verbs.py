@@ -27,7 +27,7 @@ from restante.models.members import Role
 from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, Event
+from tests.support.factories import AgentInbox, Event
 
 Work = Callable[[Session], Any]
 

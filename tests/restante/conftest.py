@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from testkit.factories import AgentInbox
 from tests.restante.event_states import create_event_in_every_state
+from tests.support.factories import AgentInbox
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restante.lifecycle import STATUS_BY_STATE, TRANSITIONS, State
-from testkit.factories import AgentInbox, pass_time
+from tests.support.factories import AgentInbox, pass_time
 
 LONG_SECONDS = 40_000
 """The duration of the leases and delays of these events, in seconds."""

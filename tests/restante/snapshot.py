@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from restante.models import metadata
 from restante.models.types import as_stored
 from restante.storage.transaction import Database
-from tests.support.databases import FILLED
+from tests.support.databases.per_worker import FILLED
 
 Rows = dict[tuple[str, Any], tuple[Any, ...]]
 # Snapshots ignore notifications and metric samples.

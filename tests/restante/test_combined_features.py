@@ -20,9 +20,9 @@ from restante.models.coordination import Assignment, RoutingPolicy
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import LaterSettled
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.quarantine.factories import order, work_off
+from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time, set_rules
 from tests.support.groups import exchange_request, run_group
 
 ALL_OUTCOMES = frozenset({"completed", "quarantined", "cancelled", "expired"})

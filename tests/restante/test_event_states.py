@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
 from restante.models.inbox import InboxEvent, PublicationKey, ScheduledEvent
-from testkit.factories import AgentInbox
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.quick
 

@@ -21,7 +21,6 @@ from restante import lifecycle
 from restante.inbox.leasing import claim, commit, fence, settle
 from restante.inbox.state import cancel, ordering, retention, timers, transitions
 from restante.quarantine import redrive
-from testkit.factories import make_tenant
 from tests.restante import test_combined_features
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.inbox.leasing import (
@@ -47,7 +46,8 @@ from tests.restante.inbox.state import (
 )
 from tests.restante.mutants import in_place_of, mutants
 from tests.restante.quarantine import test_redrive
-from tests.support.databases import TestDatabase, empty_tables
+from tests.support.databases.per_worker import TestDatabase, empty_tables
+from tests.support.factories import make_tenant
 from tests.support.stopped_clock import stop_database_clock
 
 pytestmark = pytest.mark.slow

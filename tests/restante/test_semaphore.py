@@ -5,7 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 from restante.semaphore import FairSemaphore, Owner
-from testkit.waiting import PATIENCE_SECONDS, wait_until
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 def take_all(semaphore: FairSemaphore, owner: Owner) -> int:

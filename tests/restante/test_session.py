@@ -10,8 +10,8 @@ from sqlalchemy.orm import Session
 
 from restante.models.accounts import Tenant
 from restante.storage.application import join_transaction
-from testkit.factories import make_tenant
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 
 NAME = select(Tenant.name)
 READS = {

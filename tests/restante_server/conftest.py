@@ -15,8 +15,8 @@ from restante.models.auth import Credential
 from restante.notifications.hub import Hub
 from restante.storage.clock import database_now
 from restante_server.streams import OpenStreams, Stream
-from testkit.factories import AgentInbox
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox
 
 ISSUER = "http://127.0.0.1:8000"
 HEARTBEAT_SECONDS = 30.0

@@ -25,7 +25,7 @@ from restante_server.leak_test.run import CHECKS
 from restante_server.leak_test.sandbox import GuaranteeViolated, NotDisposable, create_sandbox
 from restante_server.leak_test.schema_checks import DeletionMonitor
 from tests.restante.mutants import in_place_of
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
 
 pytestmark = pytest.mark.slow
 

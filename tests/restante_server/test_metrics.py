@@ -18,8 +18,8 @@ from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
-from testkit.factories import Tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import Tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.quick

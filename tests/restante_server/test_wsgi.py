@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from restante_server.app_root import APP_ROOT
-from testkit.serving import SECRET_KEY
+from tests.support.serving import SECRET_KEY
 
 _REPORT_JOBS = """
 from gevent import monkey

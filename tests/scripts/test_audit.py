@@ -26,5 +26,5 @@ def test_vulnerable_dependency_fails_the_audit(monkeypatch: pytest.MonkeyPatch, 
 def test_vulnerable_test_tool_is_only_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run_audit(monkeypatch, vulnerable="tests/support/axe/package-lock.json")
-    assert "Warning: tests/support/axe/package-lock.json" in capsys.readouterr().out
+    run_audit(monkeypatch, vulnerable="tests/support/programs/axe/package-lock.json")
+    assert "Warning: tests/support/programs/axe/package-lock.json" in capsys.readouterr().out

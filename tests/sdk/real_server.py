@@ -22,8 +22,8 @@ from restante.storage.transaction import Database
 from restante_agent import AsyncClient, Client
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
-from testkit.processes import Process
-from testkit.serving import RestanteCommand, Served
+from tests.support.processes import Process
+from tests.support.serving import RestanteCommand, Served
 
 COMMAND = [sys.executable, "-m", "restante_agent"]
 PROJECT = "demo"

@@ -28,9 +28,9 @@ from restante_agent import (
 )
 from restante_agent.cli.main import main
 from restante_agent.errors import RecipientRefused
-from testkit.waiting import wait_until
 from tests.sdk.agents import running
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

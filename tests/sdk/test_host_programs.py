@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from testkit.processes import Process
 from tests.sdk import host_programs
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import Server
+from tests.support.processes import Process
 
 pytestmark = pytest.mark.slow
 ACTIONS = ("read", "claim", "publish", "memory")

@@ -12,7 +12,7 @@ import pytest
 
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante_agent import untrusted
-from testkit.unavailable import run, skip_if_unavailable
+from tests.support.programs.unavailable import run, skip_if_unavailable
 from tests.support.prompt_texts import INVISIBLE, LOOK_ALIKES, READABLE
 
 Encoder = Callable[[str], str]

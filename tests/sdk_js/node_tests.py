@@ -8,8 +8,8 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
-from testkit.unavailable import skip_if_unavailable
-from tests.support.npm import node
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
 
 HERE = Path(__file__).parent
 CASES = HERE / "cases"

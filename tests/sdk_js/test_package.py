@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import Unavailable, skip_if_unavailable
 from tests.architecture.sources import ROOT
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import served
 from tests.sdk_js.node_tests import PACKAGE, package_version, run_program, with_package
+from tests.support.programs.unavailable import Unavailable, skip_if_unavailable
 
 pytestmark = pytest.mark.slow
 

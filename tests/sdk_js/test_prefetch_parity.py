@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from restante_agent import Client, Publication
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk_js.node_tests import with_package
-from tests.support.npm import node
+from tests.support.processes import Process
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page
 
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk_js.node_tests import PACKAGE, run_cases, with_package
 from tests.sdk_js.page_server import PageServer, request_token
-from tests.support.chromium import chromium
+from tests.support.programs.chromium import chromium
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT, blocks
 from tests.sdk_js.node_tests import HERE, LIST_MEMBERS, PACKAGE, run_program, with_package
-from tests.support.generated_clients import install
+from tests.support.programs.generated_clients import install
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from restante.callbacks.secrets import compute_challenge_response
 from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
 from tests.sdk_js.node_tests import CASES, run_cases, with_package
-from tests.vectors import rfc9421
+from tests.support.vectors import rfc9421
 
 NEW_SECRET, OLD_SECRET = (
     "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD",

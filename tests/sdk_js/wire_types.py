@@ -16,8 +16,8 @@ from typing import Any
 
 from app import create_app
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
 from tests.sdk_js.node_tests import PACKAGE
+from tests.support.serving import SECRET_KEY
 
 Schema = dict[str, Any]
 

@@ -19,10 +19,10 @@ import httpx2
 
 from restante_agent import Publication
 from restante_agent.outbox import enqueue
-from testkit.waiting import wait_until
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request
 from tests.blueprints.support.callbacks import SECRET
 from tests.soak.installation import WORKERS, Installation
+from tests.support.waiting import wait_until
 
 DONE = {"done": True}
 MAX_SILENCE = timedelta(minutes=5)

@@ -27,14 +27,14 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_agent import Client, Publication
-from testkit.processes import Process
-from testkit.serving import RESTANTE, ROOT
-from testkit.waiting import wait_until
 from tests.acceptance.system import SystemUnderTest, system
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import serving
 from tests.sdk_js.node_tests import environment
-from tests.support.npm import node
+from tests.support.processes import Process
+from tests.support.programs.npm import node
+from tests.support.serving import RESTANTE, ROOT
+from tests.support.waiting import wait_until
 
 RETENTION_SECONDS = 60
 RETENTION_DAYS = str(RETENTION_SECONDS / 86_400)

@@ -15,13 +15,13 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
-from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import say
 from tests.soak import account_traffic, event_traffic
 from tests.soak.installation import Installation, install
 from tests.soak.recorder import Recorder, do_reference_work
 from tests.soak.tables import MAY_GROW, MAY_STAY_EMPTY, RowAger
 from tests.soak.verdict import MIN_SECONDS, Sample, compute_trends, find_faults, find_growth
+from tests.support.programs.unavailable import Unavailable
 
 Feature = Callable[[Installation, str], None]
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import skip_if_unavailable
 from tests.soak import tables
 from tests.soak.installation import install
 from tests.soak.run import report, run_traffic
-from tests.support.npm import node
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.long_simulation(reason="uses every feature under load")
 

@@ -9,11 +9,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
-from tests.support import chromium
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs import chromium
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 START_SECONDS = 90.0
 

@@ -14,7 +14,7 @@ from restante.inbox.leasing.settle import Settlement
 from restante.inbox.publishing.idempotency import RequestKey, request_hash
 from restante.inbox.publishing.publish import PublishRequest
 from restante.permissions.scopes import ScopeAction
-from testkit.factories import AgentInbox
+from tests.support.factories import AgentInbox
 
 
 def run_group(

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 from playwright.sync_api import Page
 
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
-from tests.support.chromium import STEP_MILLISECONDS, chromium, program
+from tests.support.processes import Process
+from tests.support.programs.chromium import STEP_MILLISECONDS, chromium, program
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 
 @dataclass

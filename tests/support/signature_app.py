@@ -25,7 +25,7 @@ from restante.errors import RestanteError
 from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
 from tests.support.nonces import use_nonce
-from tests.vectors import rfc9421 as vectors
+from tests.support.vectors import rfc9421 as vectors
 
 
 class Bare(RestanteWorker):

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Thread
 
-from testkit.processes import Process, die_with_parent
+from tests.support.processes import Process, die_with_parent
 
 _ESCAPE_SEQUENCE = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|\][^\a\x1b]*(\a|\x1b\\)|[()].|.)")
 # Programs wait for the answers to these queries: the cursor's position and the terminal's type.

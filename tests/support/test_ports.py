@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from testkit.ports import free_port
+from tests.support.ports import free_port
 
 
 @pytest.mark.slow
@@ -14,12 +14,12 @@ def test_two_workers_never_draw_the_same_port(monkeypatch: pytest.MonkeyPatch) -
         return {free_port() for _ in range(1_000)}
 
     # a probe of another worker's port could be in its server's way
-    monkeypatch.setattr("testkit.ports.is_free", lambda _: True)
+    monkeypatch.setattr("tests.support.ports.is_free", lambda _: True)
     monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "4")
     assert drawn_by("gw0").isdisjoint(drawn_by("gw3"))
 
 
 def test_port_is_not_drawn_again_before_its_server_listens(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("testkit.ports.is_free", lambda _: True)
+    monkeypatch.setattr("tests.support.ports.is_free", lambda _: True)
     for _ in range(20):
         assert len({free_port() for _ in range(200)}) == 200

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from testkit import mariadb
 from tests.support import tiers
+from tests.support.databases import mariadb
 
 pytestmark = pytest.mark.quick
 

@@ -11,7 +11,7 @@ from pydantic import SecretStr
 from app import create_app
 from restante.models.members import Member
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
+from tests.support.serving import SECRET_KEY
 from tests.support.warm import create_app_with_shared_routes
 
 

@@ -24,7 +24,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit import mariadb
+from tests.support.databases import mariadb
 
 _TESTS = Path(__file__).resolve().parents[1]
 

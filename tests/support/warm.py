@@ -23,7 +23,7 @@ from restante.egress.connection import create_tls_context
 from restante.models import Model
 from restante.storage.engine import configure_engine
 from restante_server.config import Settings
-from tests.support.databases import tune_engine
+from tests.support.databases.per_worker import tune_engine
 
 
 class _StrictAttributes(Undefined):

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from testkit.serving import Served
+from tests.support.serving import Served
 
 MOST_TRIES = 500
 

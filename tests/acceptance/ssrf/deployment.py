@@ -17,10 +17,10 @@ from restante.accounts.tenants import create_tenant
 from restante.errors import Overloaded
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import CallbackChallenge
-from testkit.serving import Served
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.support.callbacks import SECRET
+from tests.support.serving import Served
 
 OURS, OUR_ADDRESS = "inbox.example.org", "93.184.215.20"
 GRANTS = ("agent:p:read", "agent:p:claim", "agent:p:callback")

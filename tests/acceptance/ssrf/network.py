@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from testkit.unavailable import run
+from tests.support.programs.unavailable import run
 
 ENTERING = ("unshare", "--user", "--map-root-user", "--net", "--mount", "--")
 NAMESERVER = "127.0.0.53"

@@ -14,13 +14,13 @@ from typing import Any
 
 import trustme
 
-from testkit.waiting import wait_until
 from tests.acceptance.ssrf.deployment import OUR_ADDRESS, OURS, Deployment
 from tests.acceptance.ssrf.dns_server import DnsServer
 from tests.acceptance.ssrf.listener import CatchAllListener, bomb, huge, redirecting, slow
 from tests.acceptance.ssrf.network import NAMESERVER, configure_namespace
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES
+from tests.support.waiting import wait_until
 
 AT_ONCE = 18
 MANY = [f"1.1.{n // 256}.{n % 256}" for n in range(60)]

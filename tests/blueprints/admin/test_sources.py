@@ -12,7 +12,6 @@ from restante.models.sources import Source, SourceCount, SourceSecret
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante.sources.secrets import MAX_OLD_SECRETS
 from restante_server.cli import doctor
-from testkit.serving import SECRET_KEY
 from tests.blueprints.support.administration import audited, faults
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import (
@@ -25,8 +24,9 @@ from tests.blueprints.support.sources import (
     create_sender,
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 from tests.support.jobs import make_job
+from tests.support.serving import SECRET_KEY
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
 NEW_KEY = "a-new-secret-key-that-is-long-enough"

@@ -15,10 +15,10 @@ from restante.callbacks.secrets import CallbackSecrets
 from restante.models.callbacks import Callback
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante_server.jobs.callbacks import make_relay
-from testkit.serving import SECRET_KEY
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import URL, http, problem, register, registered
 from tests.blueprints.support.world import World
+from tests.support.serving import SECRET_KEY
 
 TOKEN = "Z2F0ZXdheS9wYXNzd29yZA/+=="
 HEADERS = {"Authorization": f"Basic {TOKEN}"}

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from werkzeug.test import TestResponse
 
 from restante.accounts.origins import CACHE_SECONDS
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 OURS, THEIRS, UNLISTED = (
     "https://app.example.com",

@@ -20,10 +20,10 @@ from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.semaphore import FairSemaphore, Owner
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.producers.sources.test_providers import post
 from tests.blueprints.support.sources import build_body, create_sender
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from testkit.signer import Signer
 from tests.blueprints.support.signed_requests import (
     AUTHORITY,
     CLAIM,
@@ -16,6 +15,7 @@ from tests.blueprints.support.signed_requests import (
     status_and_slug,
 )
 from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.signer import Signer
 
 
 @pytest.fixture

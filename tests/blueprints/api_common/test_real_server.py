@@ -17,9 +17,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from testkit.serving import RestanteCommand, Served
-from testkit.waiting import wait_until
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
 from tests.support.workers import find_client_ports
 
 pytestmark = pytest.mark.slow

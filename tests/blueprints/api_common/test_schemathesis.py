@@ -19,9 +19,9 @@ from app import create_app
 from blueprints.public.openapi import get_document
 from restante.permissions.scopes import TenantScope
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import create_with_tables
+from tests.support.databases.per_worker import create_with_tables
+from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.slow
 

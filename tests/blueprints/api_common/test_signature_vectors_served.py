@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.serving import ROOT
-from testkit.signer import COMPONENTS, Signer
-from testkit.waiting import wait_until
-from tests.vectors import rfc9421 as vectors
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.serving import ROOT
+from tests.support.signer import COMPONENTS, Signer
+from tests.support.vectors import rfc9421 as vectors
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -20,7 +20,6 @@ from restante.models.accounts import Tenant
 from restante.models.auth import Credential
 from restante.operations import epochs
 from restante.storage.clock import database_now
-from testkit.signer import Signer, public_jwk
 from tests.blueprints.support.signed_requests import (
     AUTHORITY,
     CLAIM,
@@ -30,6 +29,7 @@ from tests.blueprints.support.signed_requests import (
     status_and_slug,
 )
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.signer import Signer, public_jwk
 
 pytestmark = pytest.mark.quick
 

@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from testkit.serving import RestanteCommand, Served
-from testkit.signer import Signer
-from testkit.waiting import wait_until
 from tests.acceptance.deployment import fetch_token
+from tests.support.serving import RestanteCommand, Served
+from tests.support.signer import Signer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

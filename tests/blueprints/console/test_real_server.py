@@ -12,8 +12,8 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
-from testkit.serving import RestanteCommand, Served
-from tests.support.databases import create_empty
+from tests.support.databases.per_worker import create_empty
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.slow
 

@@ -24,9 +24,9 @@ from restante.accounts.tenants import create_tenant
 from restante.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.login_helpers import Login, make_approver
-from tests.support.databases import TestDatabase, empty_tables, release_engine
+from tests.support.databases.per_worker import TestDatabase, empty_tables, release_engine
+from tests.support.serving import SECRET_KEY
 
 ISSUER = "https://mail.example"
 

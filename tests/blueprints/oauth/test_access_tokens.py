@@ -12,7 +12,7 @@ from tests.blueprints.oauth.forged_tokens import (
     is_rejected,
     payload_of,
 )
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

@@ -22,7 +22,7 @@ from tests.blueprints.console.support.browser import actions, audit_entries, sig
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ import re
 from restante.audit.entries import IN_PROCESS
 from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import PUBLICATION_DELAY, rotate_keys
-from testkit.factories import pass_time
-from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
+from tests.support.factories import pass_time
+from tests.support.serving import SECRET_KEY
 
 
 def key_set(server: Server) -> tuple[set[str], float]:

@@ -20,11 +20,11 @@ from restante.auth.rate_limits import MAX_FAILURES
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
 from tests.blueprints.console.support.browser import Browser, device, make_member, signed_in
 from tests.blueprints.oauth.forged_tokens import encode
 from tests.blueprints.support.world import World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.serving import SECRET_KEY
 
 
 @pytest.fixture

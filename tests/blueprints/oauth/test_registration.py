@@ -23,7 +23,7 @@ from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.oauth.test_authorization_code import get_error, list_tools
 from tests.blueprints.support.browser_logins import REDIRECT_URI, McpClient, serve_document
 from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 KEYS_URL = "https://client.example.org/jwks.json"
 SIGNS = {"token_endpoint_auth_method": "private_key_jwt"}

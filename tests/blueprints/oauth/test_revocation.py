@@ -14,9 +14,9 @@ from restante.auth.server_keys import remove_server_key
 from restante.models.accounts import Client, GrantedScope
 from restante.models.auth import Credential, ServerKey
 from restante.storage.clock import database_now
-from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
+from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.quick
 

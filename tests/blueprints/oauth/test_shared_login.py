@@ -18,9 +18,9 @@ from werkzeug.serving import make_server
 from restante.models.accounts import Client
 from restante.models.auth import RefreshToken
 from restante_agent.auth.store import SavedLogin, StoredTokens
-from testkit.processes import die_with_parent
 from tests.blueprints.oauth.conftest import public_id
 from tests.blueprints.oauth.login_helpers import Login
+from tests.support.processes import die_with_parent
 
 pytestmark = pytest.mark.slow
 

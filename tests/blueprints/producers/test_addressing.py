@@ -9,7 +9,7 @@ import pytest
 
 from restante.errors import RecipientRefused
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 ONCE = {"Idempotency-Key": "once"}
 

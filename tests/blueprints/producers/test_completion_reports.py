@@ -9,7 +9,7 @@ import pytest
 from restante.inbox.events.json_text import MAX_DEPTH
 from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

@@ -10,7 +10,7 @@ from sqlalchemy import select
 
 from restante.models.audit import AuditEntry
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 EVENT = {
     "recipients": ["worker"],

@@ -14,7 +14,7 @@ from app import create_app
 from blueprints.public.manual_pages import INDEX, list_page_names, load_sidebar
 from blueprints.public.manual_search import MAX_QUERY_WORDS, search
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
+from tests.support.serving import SECRET_KEY
 
 
 @pytest.fixture(scope="module")

@@ -22,8 +22,8 @@ from blueprints.api_common.parsing import read_body
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS
 from blueprints.api_common.problems import PROBLEM_TYPES
 from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
 from tests.blueprints.api_common.test_access import PUBLIC
+from tests.support.serving import SECRET_KEY
 
 PAGES = {
     "/",

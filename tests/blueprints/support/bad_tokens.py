@@ -17,9 +17,9 @@ from restante.auth.server_keys import remove_server_key
 from restante.ids import Prefix, decode_id, encode_id
 from restante.models.auth import Credential
 from restante.storage.clock import database_now
-from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.forged_tokens import encode, header_of, payload_of, sign_token
 from tests.blueprints.support.world import Caller, World
+from tests.support.serving import SECRET_KEY
 
 
 @dataclass(frozen=True)

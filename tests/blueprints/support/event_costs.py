@@ -37,7 +37,7 @@ from restante_server.jobs.base import JobGroup
 from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.runtime import make_maintenance_jobs, make_process_jobs
 from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder, create_accounts
-from tests.support.statements import collect_statements
+from tests.support.databases.statements import collect_statements
 
 T = TypeVar("T")
 Work = dict[str, Counter[str]]

@@ -18,7 +18,7 @@ from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.ids import Prefix, encode_id
-from testkit.signer import Signer
+from tests.support.signer import Signer
 
 SLUG = "hot"
 GRANTS = tuple(f"agent:{SLUG}:{verb}" for verb in ("read", "claim", "publish", "memory"))

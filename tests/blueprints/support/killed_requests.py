@@ -15,8 +15,8 @@ from sqlalchemy import Engine, delete, insert, text
 from restante.models import metadata
 from restante.models.types import without_conversion
 from restante.storage.transaction import Database
-from testkit.waiting import wait_until
 from tests.restante.snapshot import Rows, changed_rows
+from tests.support.waiting import wait_until
 
 TIMEOUT_SECONDS = 60
 """The timeout for the forked process. Reaching it fails the test."""

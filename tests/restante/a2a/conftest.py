@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from testkit.factories import AgentInbox, make_tenant
 from tests.restante.a2a.support import A2ATasks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from restante.a2a.send import send_message
 from restante.a2a.tasks import Task, get_task, load_open_events
 from restante.permissions.principal import Principal
 from restante_server.engine_context import FOLLOWERS
-from testkit.factories import AgentInbox
 from tests.blueprints.support.a2a import Json, build_message, get_state
+from tests.support.factories import AgentInbox
 
 ASK_FOR_INPUT = b'{"a2a": {"state": "TASK_STATE_INPUT_REQUIRED"}}'
 

@@ -18,10 +18,10 @@ from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
 from restante.models.a2a import A2AEntry, A2AMessage, A2ATask
-from testkit.factories import AgentInbox, make_tenant, pass_time, set_rules
 from tests.blueprints.support.a2a import get_state, get_text
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.quick
 

@@ -20,7 +20,7 @@ from restante.models.accounts import ClientStatus, OnQuarantine, PrincipalKind
 from restante.models.members import Role
 from restante.operations.offboarding import set_status
 from restante.permissions.roles import PermissionDenied, SudoRequired
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

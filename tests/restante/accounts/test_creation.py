@@ -20,7 +20,7 @@ from restante.ids import Prefix, encode_id, new_id
 from restante.models.accounts import Client, GrantedScope
 from restante.models.auth import Credential
 from restante.models.inbox import Inbox
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

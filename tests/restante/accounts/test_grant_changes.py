@@ -20,7 +20,7 @@ from restante.models.audit import AuditEntry
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.permissions.scopes import ScopeAction, parse_scopes
-from testkit.factories import AgentInbox, Tenant, make_tenant
+from tests.support.factories import AgentInbox, Tenant, make_tenant
 
 pytestmark = pytest.mark.quick
 

@@ -30,9 +30,9 @@ from restante.audit.listing import list_entries, read_entry
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditEntry
-from testkit.factories import Tenant
 from tests.support.audit import verify
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import Tenant
 
 pytestmark = pytest.mark.quick
 

@@ -17,7 +17,7 @@ from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditChain, AuditEntry
 from tests.restante.audit.test_chain import TENANT, add, rows
 from tests.support.audit import verify
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

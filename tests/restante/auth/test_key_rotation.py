@@ -29,8 +29,8 @@ from restante.models.auth import KeyPurpose, ServerKey
 from restante.operations import epochs
 from restante.storage.clock import database_now
 from restante_server.jobs.base import JobGroup
-from testkit.factories import pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import pass_time
 from tests.support.jobs import make_job
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]

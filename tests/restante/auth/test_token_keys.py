@@ -18,7 +18,7 @@ from restante.models.auth import ServerKey
 from restante.operations import epochs
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 ISSUER = "https://mail.example"
 SECRET, OTHER = "s" * 20 + "ecret-of-tests-1", "o" * 20 + "ther-of-tests-12"

@@ -12,7 +12,6 @@ from restante.inbox.state import cancel
 from restante.lifecycle import State
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.notifications.presence import write_presence
-from testkit.factories import AgentInbox, pass_time
 from tests.races.verbs import asking
 from tests.restante.quarantine.factories import (
     EVERYTHING,
@@ -23,6 +22,7 @@ from tests.restante.quarantine.factories import (
     start,
     work_off,
 )
+from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")

@@ -19,7 +19,6 @@ from restante.quarantine.causes import list_groups
 from restante.quarantine.listing import list_quarantined
 from restante_server.jobs.base import Job
 from restante_server.jobs.passes import BATCH_SIZE
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,
@@ -30,6 +29,7 @@ from tests.restante.quarantine.factories import (
     work_off,
 )
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")

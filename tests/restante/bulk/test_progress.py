@@ -10,8 +10,8 @@ from restante.bulk.runner import run_batch
 from restante.errors import InsufficientScope
 from restante.models.bulk import BulkAction
 from restante.quarantine.selection import FailureFilter
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, admin_of, order, poison, start, work_off
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

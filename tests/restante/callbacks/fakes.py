@@ -27,10 +27,10 @@ from restante.models.members import Role
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox
-from testkit.serving import SECRET_KEY
 from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
 from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
+from tests.support.factories import AgentInbox
+from tests.support.serving import SECRET_KEY
 
 VERBS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK)
 

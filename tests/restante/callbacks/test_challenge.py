@@ -14,7 +14,7 @@ from restante.callbacks.challenge import Challenge, ChallengeFailure, check_resp
 from restante.callbacks.secrets import check_secret, compute_challenge_response, decode_key
 from restante.egress.client import EgressResponse
 from restante.errors import ValidationFailed
-from tests.vectors.rfc9421 import DATA
+from tests.support.vectors.rfc9421 import DATA
 
 pytestmark = pytest.mark.quick
 

@@ -18,10 +18,10 @@ from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
 from restante.models.callbacks import CallbackMode
 from restante_server.jobs.callbacks import WebhookJob
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

@@ -22,12 +22,12 @@ from restante.models.callbacks import CallbackMode
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.series import sum_counts
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.reporting.stats.support import load_points
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")

@@ -8,10 +8,10 @@ import pytest
 from sqlalchemy import select
 
 from restante.models.inbox import EventContent, EventFailure, EventRun, InboxOutage
-from testkit.factories import make_tenant
 from tests.blueprints.support.callbacks import http
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 
 ERROR = b'{"error": {"code": "KeyError", "message": "currency", "trace": "in handle"}}'
 

@@ -14,10 +14,10 @@ from restante.callbacks.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.callbacks.delivery import prepare_batch
 from restante.callbacks.scheduler import Capacity
 from restante.errors import ChallengeFailed, Overloaded
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http, right
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

@@ -13,11 +13,11 @@ from restante.callbacks.scheduler import Capacity
 from restante.egress.errors import CallFailed, FailureCause
 from restante.storage.clock import database_now
 from restante_server.jobs.callbacks import WebhookJob, start_threads
-from testkit.factories import make_tenant, pass_time
-from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import http, right
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant, pass_time
+from tests.support.waiting import wait_until
 
 
 class SlowEndpoint:

@@ -13,10 +13,10 @@ from restante.egress.errors import FailureCause
 from restante.ids import Prefix, encode_id
 from restante.models.callbacks import CallbackMode
 from restante_server.tracing import make_delivery_tracing
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 SENT = f"00-{TRACE}-{SPAN}-01"

@@ -29,7 +29,7 @@ from restante.coordination.turn import Turn, TurnResult, take_turn
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from testkit.factories import AgentInbox, Tenant
+from tests.support.factories import AgentInbox, Tenant
 
 ALL = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
 

@@ -25,7 +25,6 @@ from restante.errors import (
 )
 from restante.inbox.publishing import publish
 from restante.models.coordination import AgentMemory, MemoryEntry
-from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     get,
@@ -40,6 +39,7 @@ from tests.restante.coordination.memory_helpers import (
     writer_in,
 )
 from tests.support.caps import lower_caps
+from tests.support.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,6 @@ from restante.models.coordination import AgentMemory
 from restante.operations.restore import restore_memory
 from restante.permissions.scopes import ScopeAction
 from restante.storage.numbering import SKIP_SIZE
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     entry_tuples,
@@ -22,6 +21,7 @@ from tests.restante.coordination.memory_helpers import (
     put,
     since,
 )
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.support.jobs import make_job
 
 

@@ -7,7 +7,6 @@ import pytest
 from restante.coordination import memory_changes
 from restante.errors import CursorGone, InsufficientScope, PageTokenInvalid
 from restante.permissions.scopes import ScopeAction
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     entry_tuples,
@@ -17,6 +16,7 @@ from tests.restante.coordination.memory_helpers import (
     since,
     state,
 )
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 
 
 @pytest.fixture

@@ -23,7 +23,6 @@ from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
-from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.coordination.memory_helpers import (
     get,
     key_write,
@@ -35,6 +34,7 @@ from tests.restante.coordination.memory_helpers import (
 )
 from tests.restante.snapshot import snapshot
 from tests.support.caps import lower_caps
+from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

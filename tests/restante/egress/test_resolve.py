@@ -13,8 +13,8 @@ from gevent.threadpool import ThreadPoolExecutor as RealThreads
 
 from restante.egress.connection import PooledResolver
 from restante.egress.errors import CallFailed, FailureCause
-from testkit.waiting import wait_until
 from tests.restante.egress.canned import PUBLIC, FakeDialer, FakeResolver, canned
+from tests.support.waiting import wait_until
 
 Rows = list[tuple[Any, ...]]
 

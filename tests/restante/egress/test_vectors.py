@@ -14,7 +14,7 @@ from restante.egress.errors import BlockReason, CallFailed, EgressRefused
 from restante.egress.policy import OwnHosts, Policy
 from tests.restante.egress.canned import OK, FakeDialer, FakeResolver, canned
 
-FILE = Path(__file__).resolve().parents[2] / "vectors" / "ssrf.json"
+FILE = Path(__file__).resolve().parents[2] / "support" / "vectors" / "ssrf.json"
 CASES: list[dict[str, Any]] = json.loads(FILE.read_text())["cases"]
 # Restante bans IP literals, which is stricter than the vectors' own policy
 LITERALS = [case for case in CASES if case.get("policy") == "ip-literal"]

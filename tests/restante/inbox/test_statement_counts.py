@@ -1,6 +1,6 @@
 """Pin the SQL statements that the hot paths send.
 
-BEGIN and COMMIT are not counted. tests/support/databases.py checks that no statement uses
+BEGIN and COMMIT are not counted. tests/support/databases/per_worker.py checks that no statement uses
 RETURNING.
 """
 
@@ -21,8 +21,8 @@ from restante.inbox.publishing.publish import publish_requests
 from restante.inbox.reading import summary
 from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, Tenant
-from tests.support.databases import refuse_returning
+from tests.support.databases.per_worker import refuse_returning
+from tests.support.factories import AgentInbox, Tenant
 from tests.support.groups import exchange_request, publish_request, run_group
 
 

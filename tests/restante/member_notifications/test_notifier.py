@@ -29,11 +29,11 @@ from restante.questions.answerers import set_answerers
 from restante.reporting.attention import ALERT_KINDS
 from restante.storage.clock import database_now
 from restante_server.jobs.member_notifications import MemberNotificationJob
-from testkit.factories import make_tenant, pass_time
-from testkit.serving import SECRET_KEY
-from testkit.waiting import wait_until
 from tests.restante.member_notifications.receiver import URL, Receiver
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant, pass_time
+from tests.support.serving import SECRET_KEY
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
 

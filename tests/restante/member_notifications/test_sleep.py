@@ -8,9 +8,9 @@ import pytest
 
 from restante.notifications.presence import Activity, write_presence
 from restante.storage.clock import database_now
-from testkit.factories import pass_time
 from tests.restante.member_notifications.test_notifier import ONE_ALERT, ONE_QUESTION, Team
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import pass_time
 
 HOUR = 3600
 

@@ -14,7 +14,7 @@ from restante.models.members import Role
 from restante.models.types import not_null
 from restante.questions.answerers import list_answerers
 from restante.questions.inboxes import create_approvals_inbox
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 def list_approvers(session: Session, tenant_id: bytes) -> list[str]:

@@ -30,10 +30,10 @@ from restante.members.oidc_users import (
 )
 from restante.members.sessions import resume_session
 from restante.models.members import Member, OidcTransaction, Role
-from testkit.factories import Tenant
-from testkit.serving import SECRET_KEY
 from tests.races.players import Player
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import Tenant
+from tests.support.serving import SECRET_KEY
 
 EMAIL = "ops@example.com"
 FROM = AuditContext(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")

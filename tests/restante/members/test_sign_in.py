@@ -42,9 +42,9 @@ from restante.models.members import (
     Role,
     SignInLink,
 )
-from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import Tenant, make_tenant
 
 pytestmark = pytest.mark.quick
 

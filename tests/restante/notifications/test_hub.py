@@ -8,7 +8,7 @@ import pytest
 
 from restante.notifications.hub import Hub
 from restante.notifications.notify import InboxSignal
-from testkit.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
 

@@ -10,8 +10,8 @@ from restante.inbox.publishing.publish import publish
 from restante.models.notifications import Notification
 from restante.notifications.hub import Hub
 from restante.notifications.notify import InboxSignal
-from testkit.factories import AgentInbox, Tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

@@ -12,8 +12,8 @@ import pytest
 
 from restante.notifications.notify import InboxSignal
 from restante.notifications.peers import MAX_PER_DATAGRAM, LocalPeers, pack, unpack
-from testkit.serving import scratch
-from testkit.waiting import wait_until
+from tests.support.serving import scratch
+from tests.support.waiting import wait_until
 
 P = b"p" * 16
 Heard = list[InboxSignal]

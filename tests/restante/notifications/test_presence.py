@@ -13,8 +13,8 @@ from restante.notifications.presence import (
     PresenceBuffer,
     write_presence,
 )
-from testkit.factories import Tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import Tenant, pass_time
 
 ME, OTHER = b"m" * 16, b"o" * 16
 

@@ -9,8 +9,8 @@ from restante.ids import new_id
 from restante.models.notifications import Node, OpenStream
 from restante.notifications import registry
 from restante.notifications.registry import StreamRegistration
-from testkit.factories import pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import pass_time
 
 HERE, THERE = b"h" * 16, b"t" * 16
 ME, OTHER = b"m" * 16, b"o" * 16

@@ -7,8 +7,8 @@ from sqlalchemy import event
 
 from restante.ids import new_id
 from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_inboxes
-from testkit.factories import AgentInbox, Tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

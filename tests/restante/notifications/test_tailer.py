@@ -15,7 +15,7 @@ from restante.notifications.tailer import (
     NotificationPruner,
     Tailer,
 )
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

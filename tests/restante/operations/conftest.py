@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 from sqlalchemy import Engine
 
-from tests.support.databases import TestDatabase, empty_tables
+from tests.support.databases.per_worker import TestDatabase, empty_tables
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from restante.models.policies import POLICIES, Owner
 from restante.models.types import ConvertedText, as_stored, without_conversion
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, make_tenant, pass_time
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 Dump = dict[Table, set[tuple[Any, ...]]]
 

@@ -20,11 +20,16 @@ from restante.operations.copy import SKIPPED_TABLES, CopyError, copied_tables, c
 from restante.operations.epochs import HalfCopied
 from restante.storage.engine import make_engine
 from restante_server import migrate
-from testkit.factories import make_tenant
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.operations.sample_rows import BYTES, INSTANT, TEXT, fill
 from tests.restante.snapshot import snapshot
-from tests.support.databases import TestDatabase, create_empty, create_with_tables, empty_tables
+from tests.support.databases.per_worker import (
+    TestDatabase,
+    create_empty,
+    create_with_tables,
+    empty_tables,
+)
+from tests.support.factories import make_tenant
 
 MIGRATIONS = Path(__file__).resolve().parents[3] / "migrations"
 

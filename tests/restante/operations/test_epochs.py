@@ -10,8 +10,8 @@ import pytest
 
 from restante.operations import epochs
 from restante.operations.epochs import DatabaseOlderThanSeen, Epoch
-from testkit.factories import pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import pass_time
 from tests.support.jobs import make_job
 
 URL = "mysql://restante:hidden@db.example:3307/mail"

@@ -31,8 +31,8 @@ from restante.operations.reencrypt import (
     reencrypt_batch,
 )
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, make_tenant
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant
 
 pytestmark = pytest.mark.quick
 

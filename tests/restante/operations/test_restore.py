@@ -10,7 +10,7 @@ from restante.operations.restore import restore_inboxes
 from restante.quarantine.redrive import LaterSettled
 from restante.quarantine.selection import select_by_ids
 from restante.storage.numbering import SKIP_SIZE
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.quick
 

@@ -15,9 +15,9 @@ from restante.models.inbox import ArchivedEvent, EventFailure, EventHistory, Inb
 from restante.models.policies import POLICIES, NotPruned, PrunedBy
 from restante.notifications import tailer
 from restante_server.jobs.runtime import make_maintenance_jobs
-from testkit.factories import pass_time
 from tests.restante.operations.full_tenant import dump, make_full_tenant
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import pass_time
 
 pytestmark = pytest.mark.quick
 

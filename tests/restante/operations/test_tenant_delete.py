@@ -22,10 +22,10 @@ from restante.operations.tenant_delete import TenantNotSuspended, delete_tenant,
 from restante.storage.clock import database_now
 from restante_server.jobs import stats
 from restante_server.jobs.base import Job
-from testkit.factories import make_tenant
 from tests.restante.operations.full_tenant import Dump, FullTenant, dump, make_full_tenant
 from tests.support.audit import verify
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 from tests.support.jobs import make_job
 
 

@@ -10,7 +10,7 @@ from restante.inbox.events.failures import Failure
 from restante.models.bulk import BulkAction, BulkJob
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.selection import FailureFilter
-from testkit.factories import AgentInbox, Tenant
+from tests.support.factories import AgentInbox, Tenant
 from tests.support.jobs import make_job
 
 BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})

@@ -15,7 +15,6 @@ from restante.models.inbox import Inbox
 from restante.models.members import Role
 from restante.permissions.roles import PermissionDenied
 from restante.quarantine.redrive import DEDUP_HORIZON
-from testkit.factories import AgentInbox
 from tests.restante.quarantine.factories import (
     admin_of,
     order,
@@ -25,6 +24,7 @@ from tests.restante.quarantine.factories import (
     work_off,
 )
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox
 
 
 def amendment(event_id: bytes, **members) -> jobs.BulkRequest:

@@ -21,8 +21,8 @@ from restante.quarantine.redrive import (
     discard,
     redrive,
 )
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

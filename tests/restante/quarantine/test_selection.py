@@ -17,7 +17,6 @@ from restante.quarantine import selection
 from restante.quarantine.causes import list_groups
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.quarantine.selection import FailureFilter
-from testkit.factories import AgentInbox, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,
@@ -27,6 +26,7 @@ from tests.restante.quarantine.factories import (
     start,
     work_off,
 )
+from tests.support.factories import AgentInbox, pass_time
 
 
 def test_out_of_order_events_need_force(inbox: AgentInbox) -> None:

@@ -22,9 +22,9 @@ from restante.models.notifications import Node, OpenStream
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
+from tests.support.factories import AgentInbox, Tenant, make_tenant
 
 pytestmark = pytest.mark.quick
 

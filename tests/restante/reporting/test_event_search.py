@@ -21,8 +21,8 @@ from restante.reporting import event_search
 from restante.reporting.event_counts import Count, count_events
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.search_terms import load_event_values
-from testkit.factories import AgentInbox, make_tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

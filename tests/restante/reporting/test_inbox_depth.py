@@ -12,9 +12,9 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
-from testkit.factories import AgentInbox, make_tenant, set_rules
 from tests.restante.reporting.test_inbox_list import member
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, set_rules
 
 
 def paged(inbox: AgentInbox, limit: int, **asked: Any) -> list[bytes]:

@@ -24,8 +24,8 @@ from restante.reporting.inbox_events import (
 )
 from restante.reporting.inboxes import list_inboxes, read_inbox
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

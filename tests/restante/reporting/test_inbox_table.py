@@ -23,10 +23,10 @@ from restante.reporting.stats.inbox_history import (
 from restante.reporting.stats.slots import RETENTION_BY_SPAN
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.test_inbox_list import member
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 

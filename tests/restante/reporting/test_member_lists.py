@@ -16,8 +16,8 @@ from restante.quarantine import causes, listing
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
-from testkit.factories import AgentInbox, make_tenant
 from tests.restante.quarantine.factories import poison
+from tests.support.factories import AgentInbox, make_tenant
 
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
 

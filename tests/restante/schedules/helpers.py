@@ -15,7 +15,7 @@ from restante.permissions.principal import Principal
 from restante.schedules.manage import create_schedule, get_schedule
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox
+from tests.support.factories import AgentInbox
 from tests.support.jobs import make_job
 
 HOURLY = "0 * * * *"

@@ -23,7 +23,6 @@ from restante.permissions.roles import PermissionDenied
 from restante.schedules import manage, occurrences
 from restante.schedules.cron import Recurrence
 from restante_server.jobs import occurrences as job
-from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.schedules.helpers import (
     START,
     add_schedule,
@@ -32,7 +31,8 @@ from tests.restante.schedules.helpers import (
     run_job,
     set_clock,
 )
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

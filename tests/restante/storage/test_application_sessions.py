@@ -25,7 +25,7 @@ from sqlalchemy.orm import (
 
 from restante.errors import InboxFull, UnsupportedSession
 from restante.inbox import producer_of, publish
-from testkit.factories import AgentInbox
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.all_databases
 

@@ -16,7 +16,7 @@ from restante.models.coordination import RoomPost
 from restante.storage.clock import database_now
 from restante.storage.mysql.batch import redact_sql
 from restante.storage.statements import BulkInsert
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 SECRET = "of somebody's payload"
 COLUMNS = ("room_id", "number", "post_id", "author", "content", "created_at")

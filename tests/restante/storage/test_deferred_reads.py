@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from restante.storage.clock import database_now
 from restante.storage.statements import CompiledStatement
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.servers_only
 ONE = CompiledStatement(select(literal_column("1")))

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.errors import Overloaded
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 

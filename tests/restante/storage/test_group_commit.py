@@ -16,7 +16,7 @@ from restante.storage.group_commit import (
     GroupCommitter,
     Postponed,
 )
-from testkit.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
 

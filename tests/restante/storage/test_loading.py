@@ -14,7 +14,7 @@ from restante.permissions.roles import Role
 from restante.storage.loading import count_rows, get_or_raise
 from restante.storage.statements import CompiledStatement
 from restante.storage.transaction import Database
-from testkit.factories import make_tenant
+from tests.support.factories import make_tenant
 
 
 def read(database: Database, column: Any) -> Any:

@@ -14,7 +14,7 @@ from restante.errors import PageTokenInvalid
 from restante.models.coordination import Room
 from restante.storage.pagination import decode, encode, fetch_page
 from restante.storage.transaction import Database
-from testkit.factories import make_tenant
+from tests.support.factories import make_tenant
 
 pytestmark = pytest.mark.quick
 

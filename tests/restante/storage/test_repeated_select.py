@@ -5,8 +5,8 @@ from __future__ import annotations
 from sqlalchemy import bindparam, literal, select, union_all
 
 from restante.storage.repeated_select import MAX_UNION_PARTS, RepeatedSelect
-from testkit.plans import statements_of
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import statements_of
 
 
 def test_each_set_of_values_has_its_own_limit(database: TestDatabase) -> None:

@@ -13,8 +13,8 @@ from sqlalchemy.orm import Session
 from restante.models.accounts import Tenant
 from restante.storage.session import UnflushedChanges
 from restante.storage.transaction import RetryTransaction, retry_count
-from testkit.factories import make_tenant
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
 
 Run = Callable[[Callable[[Session], Any]], Any]
 

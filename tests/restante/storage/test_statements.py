@@ -13,7 +13,7 @@ from restante.models.auth import SignatureNonce
 from restante.models.inbox import Inbox
 from restante.models.types import not_null
 from restante.storage.statements import BulkInsert, CompiledStatement
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 class HeadRow(NamedTuple):

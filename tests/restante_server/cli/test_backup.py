@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 
 from restante.operations.instance_dir import lock_for_serving
 from restante_server.cli.main import main
-from testkit.serving import SECRET_KEY
+from tests.support.serving import SECRET_KEY
 
 DATABASE, KEY = Path("instance/restante.db"), Path("instance/secret.key")
 BACKUP = Path("backup.db")

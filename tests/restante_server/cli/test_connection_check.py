@@ -6,7 +6,7 @@ import pytest
 
 from restante.storage.url import parse_database_url
 from restante_server.cli.connection_check import ConnectionReport, check_session, check_transport
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 
 @pytest.mark.parametrize(

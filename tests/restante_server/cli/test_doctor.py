@@ -22,10 +22,10 @@ from restante_server.app_root import MIGRATIONS
 from restante_server.cli import doctor
 from restante_server.cli.doctor import Doctor
 from restante_server.config import Settings
-from testkit.factories import make_tenant, pass_time
-from testkit.ports import free_port
-from testkit.serving import SECRET_KEY
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant, pass_time
+from tests.support.ports import free_port
+from tests.support.serving import SECRET_KEY
 
 
 def settings(database: TestDatabase, **given: Any) -> Settings:

@@ -25,7 +25,7 @@ from restante_server.cli.doctor import (
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import Settings
 from restante_server.environment import SettingsError
-from testkit.serving import SECRET_KEY
+from tests.support.serving import SECRET_KEY
 
 NOW = datetime(2031, 5, 1)
 SERVER = "mysql://u:p@127.0.0.1/x"

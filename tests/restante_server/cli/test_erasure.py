@@ -7,7 +7,7 @@ import pytest
 from tests.blueprints.support.assignments import assign, read
 from tests.blueprints.support.world import verbs
 from tests.restante_server.cli.conftest import Cli
-from tests.support.markers import find_marker
+from tests.support.databases.markers import find_marker
 
 pytestmark = pytest.mark.quick
 

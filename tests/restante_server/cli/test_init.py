@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 from restante_server import config
 from restante_server.cli.main import main
 from restante_server.cli.serve import load_serve_settings
-from testkit.serving import SECRET_KEY
 from tests.docs.test_cli_page import walk
+from tests.support.serving import SECRET_KEY
 
 URL = "https://inbox.example.com"
 INIT = f"init --email ada@example.com --url {URL}"

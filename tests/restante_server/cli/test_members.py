@@ -11,8 +11,8 @@ from restante.members.links import consume_link
 from restante.models.members import Member
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.rogue_provider import RogueProvider
+from tests.support.serving import RestanteCommand
 
 pytestmark = pytest.mark.slow
 

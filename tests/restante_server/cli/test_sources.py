@@ -18,9 +18,9 @@ from restante.storage.clock import database_now
 from restante_server.cli.main import main
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import load_settings
-from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.publishing import deliver
 from tests.blueprints.support.world import World, open_world, verbs
+from tests.support.serving import RestanteCommand
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from restante.errors import Overloaded
 from restante.semaphore import ANONYMOUS, Owner
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import SHARES, Queue, Scheduler, Ticket
-from testkit.waiting import PATIENCE_SECONDS, wait_until
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.quick
 

@@ -15,7 +15,7 @@ from restante_server.jobs.base import (
     JobGroup,
     log_failure,
 )
-from testkit.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
 

@@ -16,8 +16,8 @@ from restante.models.auth import Credential, Login
 from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante_server.jobs.cleanup import EXPIRY_COLUMNS
-from testkit.factories import make_tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.quick

@@ -17,9 +17,9 @@ from restante_server.jobs.streams import (
     AgentHeartbeatJob,
 )
 from restante_server.streams import EndReason, OpenStreams, Stream
-from testkit.factories import AgentInbox, Tenant
 from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.quick
 

@@ -38,15 +38,15 @@ from restante_server.jobs import base
 from restante_server.jobs.base import log
 from restante_server.jobs.runtime import Runtime
 from restante_server.streams import Stream
-from testkit.factories import AgentInbox
-from testkit.serving import SECRET_KEY, scratch
 from tests.blueprints.support.callbacks import http
 from tests.blueprints.support.world import open_world
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.member_notifications.test_notifier import Team
 from tests.restante.schedules.helpers import add_schedule
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox
 from tests.support.jobs import make_job
+from tests.support.serving import SECRET_KEY, scratch
 from tests.support.simulated_time import SimulatedTime
 
 SETTLE_SECONDS = 3

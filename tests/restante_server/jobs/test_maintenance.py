@@ -23,10 +23,10 @@ from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_mainte
 from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
-from testkit.waiting import wait_until
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.support.jobs import make_job
+from tests.support.waiting import wait_until
 
 
 def test_timers_job_runs_all_kinds_of_timer(database: TestDatabase, tenant: Tenant) -> None:

@@ -12,10 +12,10 @@ from restante.notifications.notify import InboxSignal
 from restante_server.jobs import passes
 from restante_server.jobs.notifications import LINGER_SECONDS, NotificationPollJob
 from restante_server.streams import OpenStreams, Stream
-from testkit.factories import AgentInbox, pass_time
-from testkit.plans import statements_of
 from tests.restante_server.conftest import Clock
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import statements_of
+from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.quick

@@ -9,8 +9,8 @@ import pytest
 from restante.lifecycle import State
 from restante_server.jobs import passes
 from restante_server.jobs.round_robin import TIME_SLICE_SECONDS, RoundRobin
-from testkit.factories import Tenant, make_tenant, pass_time
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import Tenant, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.quick

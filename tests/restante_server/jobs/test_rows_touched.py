@@ -17,8 +17,8 @@ from restante.models.inbox import InboxEvent
 from restante.notifications.tailer import sweep_inboxes
 from restante.reporting.stats.depths import measure_depths
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant
 
 COMPLETED = 3_000
 

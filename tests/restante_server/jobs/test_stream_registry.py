@@ -13,9 +13,9 @@ from restante.notifications.hub import Hub
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
 from restante_server.streams import EndReason, OpenStreams, Stream
-from testkit.factories import AgentInbox, pass_time
 from tests.restante_server.conftest import Clock
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, pass_time
 
 Subscribe = Callable[[AgentInbox], Stream]
 

@@ -11,11 +11,11 @@ import orjson
 import pytest
 
 from restante_server.jobs.callbacks import WebhookJob, start_threads
-from testkit.factories import AgentInbox, make_tenant
-from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import Receiver, http
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant
+from tests.support.waiting import wait_until
 
 HANGING_COUNT, HEALTHY_COUNT = 50, 3
 EVENTS = 2

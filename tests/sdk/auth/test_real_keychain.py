@@ -13,12 +13,12 @@ from uuid import uuid4
 
 import pytest
 
-from testkit import debian
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.cli.test_login import Machine, Member
 from tests.sdk.real_server import COMMAND, Server
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.large_download(reason="needs GNOME Keyring (230 MB)")
 secretstorage = pytest.importorskip("secretstorage", reason="Only Linux has a Secret Service.")

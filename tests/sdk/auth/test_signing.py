@@ -24,7 +24,7 @@ from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import Unauthenticated
 from restante_agent.types import SigningKey
 from tests.sdk.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer
-from tests.vectors import rfc9421 as vectors
+from tests.support.vectors import rfc9421 as vectors
 
 pytestmark = pytest.mark.quick
 

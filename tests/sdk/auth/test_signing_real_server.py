@@ -14,8 +14,8 @@ from restante_agent import AsyncClient, Client, Publication
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
 from restante_agent.types import SigningKey
-from testkit.signer import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.signer import public_jwk
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,9 @@ import psutil
 from restante_agent.harnesses.process import HarnessProcess
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.types import StopReason
-from testkit.processes import is_running
-from testkit.waiting import wait_until
 from tests.sdk.agents import make_delivery
+from tests.support.processes import is_running
+from tests.support.waiting import wait_until
 
 FOREVER = "while :; do sleep 0.1; done"
 

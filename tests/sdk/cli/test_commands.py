@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from restante_agent.listener.environment import remove_secrets
-from testkit.processes import Process, is_running
-from testkit.waiting import wait_until
 from tests.sdk.fake_responses import AGENT, SECRET, problem
 from tests.sdk.fake_server import FakeServer
+from tests.support.processes import Process, is_running
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

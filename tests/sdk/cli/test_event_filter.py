@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import run, skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.cli.test_commands import Cli
 from tests.sdk.fake_server import FakeServer
+from tests.support.programs.unavailable import run, skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -23,14 +23,14 @@ from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.listener.questions import ApprovalInbox
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx
 from tests.blueprints.console.support.html import Element, parse
 from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.real_server import COMMAND, PROJECT, Server
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -26,8 +26,8 @@ from restante_agent.forges.forge import FORGES
 from restante_agent.harnesses.review import PullRequestReviewer, Repository
 from restante_agent.types.outcomes import Ack, AttemptFailed, Outage, Reject
 from restante_agent.worker.delivery import Delivery, WorkerDelivery
-from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.github_bodies import find_body
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.slow
 

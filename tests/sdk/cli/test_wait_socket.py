@@ -10,7 +10,7 @@ import pytest
 
 from restante_agent.listener.child_process import ChildProcess
 from restante_agent.listener.wait_socket import WaitSocket
-from testkit.waiting import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("knows_secret", [True, False])

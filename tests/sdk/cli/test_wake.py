@@ -16,11 +16,11 @@ from restante_agent import Publication
 from restante_agent.cli.main import main
 from restante_agent.interactive.sessions import find_codex_thread
 from restante_agent.interactive.wake import describe_events
-from testkit.processes import Process
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.fake_responses import AGENT, SECRET, problem
 from tests.sdk.fake_server import FakeServer
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
+from tests.support.processes import Process
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -23,15 +23,15 @@ from restante_agent.outbox import enqueue
 from restante_agent.protocol.network import find_route
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.config import check_origin
-from testkit import debian
-from testkit.ports import free_port, is_free
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.docs.test_deploy import find_blocks
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.sdk_js.node_tests import PACKAGE
-from tests.support.npm import node
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -19,10 +19,6 @@ from restante_agent import Ack, Client, Publication
 from restante_agent.cli.output import get_exit_code
 from restante_agent.errors import IntermediaryError
 from restante_agent.types import Settlement
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx, replaced
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
@@ -34,7 +30,11 @@ from tests.sdk.fake_server import encoded
 from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.sdk.worker.test_results import TOO_LARGE, outcome, publish
 from tests.sdk_js.node_tests import with_package
-from tests.support.npm import node
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -17,12 +17,12 @@ import trustme
 
 from restante_agent import Client, ConfigurationError
 from restante_agent._internal.urls import is_loopback
-from testkit.ports import free_port
-from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.proxies import Nginx
 from tests.sdk.real_server import COMMAND, Server
 from tests.sdk_js.node_tests import with_package
-from tests.support.npm import node
+from tests.support.ports import free_port
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = pytest.mark.slow
 

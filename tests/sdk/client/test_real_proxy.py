@@ -21,15 +21,15 @@ from restante_agent import AsyncClient, Client, RestanteError
 from restante_agent.cli.main import main
 from restante_agent.protocol import transport
 from restante_agent.protocol.network import CA_VARIABLES, is_exempt
-from testkit import debian
-from testkit.ports import free_port, is_free
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx
 from tests.sdk.real_server import Account, Server
 from tests.sdk_js.node_tests import PACKAGE
-from tests.support.npm import node
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -31,8 +31,8 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.types import Claim, FailureOutcome, InboxUpdated, Ready, Renew, Settlement
-from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

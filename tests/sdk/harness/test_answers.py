@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.sdk.harness.workstation import Workstation
-from tests.support.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
+from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
 from tests.support.prompt_texts import READABLE, disguise
 from tests.support.scripted_model import UNAVAILABLE, Blocks, Reply
 

@@ -18,14 +18,14 @@ from restante_agent.listener.questions import ApprovalInbox
 from restante_agent.listener.record_store import RecordStore
 from restante_agent.types import ClaimedEvent, EventDetail
 from restante_agent.worker.delivery import WorkerDelivery
-from testkit.processes import Process, is_running
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.console.support.html import parse
 from tests.sdk.cli.test_login import Machine, Member
 from tests.sdk.harness.test_own_tools import LOCAL, write_servers
 from tests.sdk.harness.workstation import Workstation, list_descendants, open_workstation
 from tests.sdk.real_server import PROJECT, Server
+from tests.support.processes import Process, is_running
 from tests.support.scripted_model import ToolCall
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

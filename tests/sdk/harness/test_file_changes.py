@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from restante_agent.types import EventDetail
-from testkit.waiting import wait_until
 from tests.blueprints.console.questions.test_rendering import read_blocks
 from tests.blueprints.console.support.html import parse
 from tests.sdk.harness.test_approvals import Questions
 from tests.sdk.harness.workstation import Workstation
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

@@ -8,12 +8,12 @@ from threading import Event
 
 import pytest
 
-from testkit.processes import is_running
-from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation, list_descendants
 from tests.sdk.real_server import Server
-from tests.support.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
+from tests.support.processes import is_running
+from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
 from tests.support.scripted_model import TOO_LONG
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
 both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])

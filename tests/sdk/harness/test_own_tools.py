@@ -18,13 +18,13 @@ from restante_agent.cli.main import main
 from restante_agent.types import RunReport
 from restante_agent.types.outcomes import AttemptFailed
 from restante_agent.worker.delivery import WorkerDelivery
-from testkit.waiting import wait_until
 from tests.sdk.harness import tracker_server
 from tests.sdk.harness.test_listen import both_harnesses, plant_permissive_settings
 from tests.sdk.harness.test_restrictions import CODEX_WRITES
 from tests.sdk.harness.workstation import Workstation, list_descendants
-from tests.support.mcp_clients.launch import PRIVATE_MARKER
+from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER
 from tests.support.scripted_model import Json, ProviderError, Reply, ToolCall
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

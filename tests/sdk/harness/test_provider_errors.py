@@ -18,7 +18,6 @@ from restante_agent.harnesses.handler import HarnessHandler
 from restante_agent.harnesses.writable import WritableFolders
 from restante_agent.listener.record_store import RecordStore
 from restante_agent.worker.delivery import WorkerDelivery
-from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
     LOGIN_ENDED,
@@ -29,6 +28,7 @@ from tests.support.scripted_model import (
     Reply,
     usage_limit,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

@@ -13,12 +13,12 @@ import pytest
 from restante_agent import Publication
 from restante_agent.interactive.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
 from restante_agent.interactive.wake import RENEWAL_MESSAGE
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.mcp_clients import interactive, launch
+from tests.support.programs.mcp_clients import interactive, launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import END_TURN, Script, scripted_model
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

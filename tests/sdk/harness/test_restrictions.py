@@ -19,9 +19,9 @@ from restante_agent.harnesses import claude_rules, codex_rules
 from restante_agent.harnesses.base import Usage
 from restante_agent.harnesses.claude_rules import collect_restrictions, list_unreadable
 from restante_agent.harnesses.instructions import FolderInstructions
-from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROVIDER_KEY, Workstation
-from tests.support.mcp_clients.launch import PRIVATE_MARKER
+from tests.support.programs.mcp_clients.launch import PRIVATE_MARKER
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(240, func_only=True)
 

@@ -32,16 +32,16 @@ from restante_agent.types import RunReport, StopReason
 from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
-from testkit.processes import Process
-from testkit.unavailable import run, skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.blueprints.console.support.html import parse
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.cli.test_login import Machine
 from tests.sdk.harness.test_approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.harness.workstation import Workstation, open_workstation
 from tests.sdk.real_server import COMMAND, PROJECT, Server
-from tests.support.ntfy import run_ntfy
+from tests.support.processes import Process
+from tests.support.programs.ntfy import run_ntfy
+from tests.support.programs.unavailable import run, skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
 

@@ -18,14 +18,14 @@ import pytest
 
 from restante_agent import Publication
 from restante_agent.interactive.wake import describe_events
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.mcp.test_clients import field, read_content
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.mcp_clients import interactive, launch
+from tests.support.programs.mcp_clients import interactive, launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import END_TURN, Script, ScriptedModel, ToolCall, scripted_model
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays whole sessions of the real coding agents"),

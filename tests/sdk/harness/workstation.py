@@ -15,12 +15,12 @@ import psutil
 
 from restante_agent import Client, Publication
 from restante_agent.types import Receipt
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
-from tests.support.mcp_clients import launch
+from tests.support.processes import Process
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Json, Model, Reply, ToolCall, serve_model
+from tests.support.waiting import wait_until
 
 PROVIDER_KEY = "PROVIDER-KEY-AS-LONG-AS-A-REAL-ONE"
 PROMPT = "Answer the question."

@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.logins import log_in_home
 from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.mcp_clients import launch
+from tests.support.processes import Process
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.prompt_texts import READABLE, disguise
 from tests.support.scripted_model import Script, ToolCall, scripted_model
+from tests.support.waiting import wait_until
 
 # Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
 pytestmark = [

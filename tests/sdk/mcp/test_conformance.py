@@ -12,9 +12,9 @@ from threading import Thread
 
 import pytest
 
-from testkit.unavailable import skip_if_unavailable
 from tests.sdk.real_server import Server
-from tests.support.mcp_conformance.install import install_conformance_suite
+from tests.support.programs.mcp_conformance.install import install_conformance_suite
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays the whole MCP conformance suite"),

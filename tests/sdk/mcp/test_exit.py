@@ -14,10 +14,10 @@ from typing import Any
 import psutil
 import pytest
 
-from testkit.waiting import wait_until
 from tests.sdk.cli.test_login import Machine, Member, scopes
 from tests.sdk.mcp.mcp_client import publish_note
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

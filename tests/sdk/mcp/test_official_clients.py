@@ -15,11 +15,11 @@ from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 from blueprints.mcp.tools import TOOLS
-from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.mcp.mcp_client import publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.mcp_conformance.install import HERE, install_conformance_suite
+from tests.support.programs.mcp_conformance.install import HERE, install_conformance_suite
+from tests.support.programs.unavailable import skip_if_unavailable
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120, func_only=True)]
 

@@ -16,12 +16,12 @@ import trustme
 from restante_agent.errors import RestanteError
 from restante_agent.outbox import poison
 from restante_agent.outbox.relay import Relay
-from testkit.ports import free_port
-from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.proxies import HAProxy, replaced
 from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
 from tests.sdk.outbox.test_relay import build_problem
 from tests.sdk.real_server import Account
+from tests.support.ports import free_port
+from tests.support.programs.unavailable import skip_if_unavailable
 
 Failure = httpx2.Response | httpx2.TransportError
 FORBIDDEN = httpx2.Response(403, html="Forbidden")

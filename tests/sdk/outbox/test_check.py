@@ -18,10 +18,10 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import batch, leak_test, poison, sender
 from restante_agent.outbox.schema import build_ddl
 from restante_agent.outbox.sender import Row, parse_row
-from testkit.waiting import wait_until
 from tests.sdk.outbox.conftest import Inbox, Outbox, RelayFactory
 from tests.sdk.outbox.test_commands import run
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.waiting import wait_until
 
 NO_UNIQUE = r"CONSTRAINT \w+ UNIQUE \(idempotency_key\),"
 # Each entry has a pattern in the DDL, its replacement, and a part of the expected problem.

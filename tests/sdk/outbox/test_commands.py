@@ -14,9 +14,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from restante_agent.cli.main import main
-from testkit.waiting import wait_until
 from tests.sdk.outbox.conftest import Inbox, Outbox, RelayFactory, drain
 from tests.sdk.real_server import Account, Server
+from tests.support.waiting import wait_until
 
 
 def run(url: str, *words: str) -> Result:

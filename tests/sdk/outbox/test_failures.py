@@ -14,11 +14,11 @@ from sqlalchemy import event, make_url
 from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import relay
 from restante_agent.outbox.database import Database
-from testkit import postgres
-from testkit.postgres import PostgresServer
 from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain
 from tests.sdk.outbox.test_commands import relay_until_empty, run
 from tests.sdk.real_server import Account
+from tests.support.databases import postgres
+from tests.support.databases.postgres import PostgresServer
 
 pytestmark = pytest.mark.quick
 

@@ -12,9 +12,9 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import enqueue, relay
 from restante_agent.outbox.database import DatabaseUnavailable
 from restante_agent.outbox.queues import Queues
-from testkit.waiting import wait_until
 from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
 from tests.sdk.real_server import Server
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.outbox import enqueue
 from restante_agent.outbox.database import Database, DatabaseUnavailable
 from restante_agent.outbox.schema import build_ddl, get_dialect
-from testkit.ports import free_port
 from tests.sdk.outbox.conftest import Outbox
+from tests.support.ports import free_port
 
 INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES (:key, '{}')"
 

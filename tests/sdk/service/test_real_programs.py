@@ -16,16 +16,16 @@ from click.testing import CliRunner
 from restante_agent import Publication
 from restante_agent.cli.main import main
 from restante_agent.service.plan import Listener
-from testkit import debian
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.harness.test_own_tools import LOCAL
 from tests.sdk.logins import log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk.service.conftest import AWKWARD, print_listener, run_service
-from tests.support.mcp_clients import launch
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Model, serve_model
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -13,11 +13,11 @@ import anyio
 import pytest
 
 from restante_agent import AsyncAgent, AsyncClient, Delivery
-from testkit.waiting import wait_until
 from tests.sdk.agents import is_streaming, make_agent, noop_handler, running
 from tests.sdk.conftest import AccessDenial, pass_through
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.fake_server import FakeServer
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Agent, Publication
-from testkit import debian
-from testkit.ports import free_port, is_free
-from testkit.processes import Process
-from testkit.unavailable import skip_if_unavailable
-from testkit.waiting import wait_until
 from tests.sdk.agents import running
 from tests.sdk.real_server import Account, Server
 from tests.sdk_js.node_tests import PACKAGE
-from tests.support.npm import node
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -23,10 +23,10 @@ from restante_agent import (
 )
 from restante_agent.cli.main import main
 from restante_agent.errors import ServerError
-from testkit.ports import free_port
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
+from tests.support.ports import free_port
 
 FetcherFactory = Callable[..., ManualFetcher]
 

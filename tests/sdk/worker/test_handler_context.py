@@ -11,10 +11,10 @@ import pytest
 
 from restante_agent import AsyncAgent, AsyncClient, Client, Delivery, Publication
 from restante_agent._internal.handler_context import get_handler_context
-from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.agents import claim_requests, is_streaming, make_agent, running
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer
+from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 def make_reply(delivery: Delivery) -> Publication:

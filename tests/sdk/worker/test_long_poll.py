@@ -13,12 +13,12 @@ from restante_agent import Ack, Agent, AsyncAgent, Delivery, Publication, Releas
 from restante_agent.client import run_blocking
 from restante_agent.types import Summary
 from restante_agent.worker import loop
-from testkit.waiting import wait_until
 from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, noop_handler, running
 from tests.sdk.conftest import ManualClock
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("handlers_count_as_fast")
 

@@ -10,7 +10,6 @@ import pytest
 
 from restante_agent import Ack, AskFailed, AttemptFailed, Delivery, Reject, Release
 from restante_agent.types import FailureOutcome, StopReason
-from testkit.waiting import wait_until
 from tests.sdk.agents import (
     LONG_LEASE_SECONDS,
     is_streaming,
@@ -20,6 +19,7 @@ from tests.sdk.agents import (
 )
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
 

@@ -20,8 +20,8 @@ from restante_agent.cli.main import main
 from restante_agent.types import Claim
 from restante_agent.worker import outage
 from restante_agent.worker.loop import Fetcher
-from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)

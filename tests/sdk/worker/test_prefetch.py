@@ -18,12 +18,12 @@ from restante_agent import Agent, AsyncAgent, AsyncClient, Client, Delivery, Pub
 from restante_agent.cli.main import main
 from restante_agent.worker.loop import Worker
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
-from testkit.waiting import wait_until
 from tests.sdk.agents import claim_requests, make_agent, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
 from tests.sdk.real_server import PROJECT, Server
+from tests.support.waiting import wait_until
 
 
 class StoppedClock:

@@ -14,9 +14,9 @@ import pytest
 
 from restante_agent import Agent, AsyncAgent, Client, Delivery, Publication
 from restante_agent.types import Summary
-from testkit.processes import Process
-from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -26,10 +26,10 @@ from restante_agent.worker import journal
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.loop import Fetcher
 from restante_agent.worker.renewer import LeaseRenewer
-from testkit.waiting import wait_until
 from tests.sdk.callbacks.requests import Post, deliver, post_to_asgi, post_to_flask
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.sdk_js.node_tests import run_program, with_package
+from tests.support.waiting import wait_until
 
 INVALID, TOO_LARGE = "result_invalid", "result_too_large"
 OVER_PAYLOAD_LIMIT, OVER_BODY_LIMIT = 270_000, 20_000_000

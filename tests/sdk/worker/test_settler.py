@@ -14,11 +14,11 @@ from restante_agent import Ack, AttemptFailed, Delivery, Reject, Release
 from restante_agent.client import run_blocking
 from restante_agent.worker.journal import Position
 from restante_agent.worker.settlement_queue import MAX_BATCH_BYTES
-from testkit.waiting import wait_until
 from tests.sdk.agents import ManualFetcher, claim_requests, make_agent, make_delivery, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("handlers_count_as_fast")
 FetcherFactory = Callable[..., ManualFetcher]

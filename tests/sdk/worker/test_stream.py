@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from testkit.waiting import wait_until
 from tests.sdk.agents import claim_requests, is_streaming, make_agent, noop_handler, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import problem
 from tests.sdk.fake_server import FakeServer
+from tests.support.waiting import wait_until
 
 
 def test_agent_polls_without_a_stream(server: FakeServer, tmp_path: Path) -> None:

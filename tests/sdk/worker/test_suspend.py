@@ -17,11 +17,11 @@ from restante_agent._internal import clock
 from restante_agent.types import StopReason
 from restante_agent.worker.agent import _runs
 from restante_agent.worker.state import WorkerState
-from testkit.waiting import wait_until
 from tests.sdk.agents import make_agent, noop_handler, running
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer, served
+from tests.support.waiting import wait_until
 
 HOUR = 3600
 

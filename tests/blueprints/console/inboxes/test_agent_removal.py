@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from restante.models.members import Role
-from testkit.waiting import wait_until
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import read_totals
 from tests.blueprints.console.support.browser import (
@@ -15,6 +14,7 @@ from tests.blueprints.console.support.browser import (
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.waiting import wait_until
 
 
 def totals_by_label(browser: Browser) -> dict[str, str]:

@@ -9,7 +9,7 @@ import pytest
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World
-from tests.support.markers import find_marker
+from tests.support.databases.markers import find_marker
 
 TOOL = "NotebookEdit"
 

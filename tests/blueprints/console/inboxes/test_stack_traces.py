@@ -13,7 +13,7 @@ from restante.models.members import Role
 from tests.blueprints.console.inboxes.test_redaction import open_payload, set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World
-from tests.support.markers import find_marker
+from tests.support.databases.markers import find_marker
 
 ROOT = Path(__file__).parents[4]
 FUNCTION = "private_function"

@@ -14,7 +14,6 @@ from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.ids import Prefix, encode_id
 from restante.models.members import Member, Role
 from restante.permissions.roles import PermissionDenied
-from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
@@ -24,6 +23,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
+from tests.support.serving import RestanteCommand
 
 
 @pytest.fixture

@@ -19,10 +19,10 @@ from restante.models.members import Role
 from restante_server.cli.demo import make_demo
 from restante_server.demo import sample_process
 from restante_server.demo.sample_process import SampleProcess, SampleStatus
-from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
 from tests.blueprints.support.world import World
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.quick, pytest.mark.sqlite_only]
 

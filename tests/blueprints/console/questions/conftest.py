@@ -11,7 +11,7 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import empty_tables
+from tests.support.databases.per_worker import empty_tables
 
 
 @pytest.fixture

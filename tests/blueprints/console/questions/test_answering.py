@@ -23,7 +23,7 @@ from tests.blueprints.support.administration import change, step
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.world import Caller, World
-from tests.support.markers import find_marker
+from tests.support.databases.markers import find_marker
 
 MARKER = "m4rker"
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.errors import DigestError, SignatureError
 from restante.auth.signatures.verify import check_digest, verify
-from tests.vectors import rfc9421 as vectors
+from tests.support.vectors import rfc9421 as vectors
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from blueprints.api_common.problems import get_problem_type
 from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
 from tests.support.nonces import use_nonce
-from tests.vectors import rfc9421 as vectors
+from tests.support.vectors import rfc9421 as vectors
 
 
 def told(vector: dict[str, Any], nonces: set[tuple[str, str]], now: float) -> str:

@@ -22,7 +22,7 @@ from restante.auth.signatures.errors import DigestMalformed, DigestMismatch, Dig
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.auth.signatures.verify import DIGEST_ALGORITHMS, check_digest
 from restante.models.auth import Algorithm
-from tests.vectors import rfc9421 as vectors
+from tests.support.vectors import rfc9421 as vectors
 
 pytestmark = pytest.mark.quick
 

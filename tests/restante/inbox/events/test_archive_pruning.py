@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from testkit.factories import AgentInbox, Event, pass_time, set_rules
+from tests.support.factories import AgentInbox, Event, pass_time, set_rules
 from tests.support.jobs import make_job
 
 

@@ -21,7 +21,7 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.exc import DBAPIError
 
 from restante.inbox.events.failures import Failure
-from tests.support.mcp_clients.launch import install_frameworks
+from tests.support.programs.mcp_clients.launch import install_frameworks
 
 
 def draw(random: Random, length: int, alphabet: str = string.ascii_letters + string.digits) -> str:

@@ -12,8 +12,8 @@ from restante.inbox.events import indexes
 from restante.lifecycle import State
 from restante.models.inbox import LeaseEntry, QueueEntry, TimerEntry
 from restante.storage.statements import MAX_DELETE_KEYS
-from testkit.factories import AgentInbox
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox
 
 DUE_AT = datetime(2030, 1, 1)
 

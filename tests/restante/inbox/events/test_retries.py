@@ -10,7 +10,7 @@ import pytest
 from restante.accounts.projects import change_project, load_projects
 from restante.errors import ValidationFailed
 from restante.inbox.events import retries
-from testkit.factories import AgentInbox, pass_time, set_rules
+from tests.support.factories import AgentInbox, pass_time, set_rules
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

@@ -14,8 +14,8 @@ from restante.inbox.leasing.settle import Ack, Release, settle_many
 from restante.lifecycle import State
 from restante.models.inbox import EventContent, EventFailure, EventHistory
 from restante.storage.clock import database_now
-from testkit.factories import PAYLOAD, AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import PAYLOAD, AgentInbox, Event, Tenant, pass_time, set_rules
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

@@ -13,8 +13,8 @@ from restante.inbox.leasing.settle import Ack, Release
 from restante.inbox.state import timers
 from restante.lifecycle import State
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.races.verbs import asking
+from tests.support.factories import AgentInbox, pass_time, set_rules
 
 
 def test_only_the_answer_ends_the_wait_and_its_time_is_kept(inbox: AgentInbox) -> None:

@@ -6,10 +6,10 @@ import re
 
 import pytest
 
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.verbs import asking
+from tests.support.databases.statements import collect_statements
+from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.jobs import make_job
-from tests.support.statements import collect_statements
 
 JOBS = ("timers", "retention", "cleanup")
 EVENT_WRITE = re.compile(r"(UPDATE|INTO|DELETE FROM) restante_(agent_inbox|event_|\w+_entry)")

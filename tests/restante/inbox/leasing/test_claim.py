@@ -15,9 +15,9 @@ from restante.inbox.state import timers
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from testkit.factories import AgentInbox, pass_time
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = pytest.mark.quick
 

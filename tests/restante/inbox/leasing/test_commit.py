@@ -6,8 +6,8 @@ from restante.errors import CursorGone, InsufficientScope, ValidationFailed
 from restante.inbox.leasing.commit import commit_through, complete_unclaimed
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 
 def commit(inbox: AgentInbox, through: int, epoch: str | None = None) -> tuple[int, bool]:

@@ -14,8 +14,8 @@ from restante.inbox.leasing.settle import Ack, Release
 from restante.inbox.state.timers import MAX_IN_GROUP
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, RunSeparately
-from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.support.groups import exchange_request, run_group
 
 pytestmark = pytest.mark.quick

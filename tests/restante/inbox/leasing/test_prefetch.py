@@ -10,7 +10,7 @@ from restante.context import PAGE_BYTES
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.in_flight import InFlightEstimator
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, pass_time
+from tests.support.factories import AgentInbox, pass_time
 from tests.support.groups import exchange_request, run_group
 
 

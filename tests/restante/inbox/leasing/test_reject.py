@@ -4,8 +4,8 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from testkit.factories import PAYLOAD, AgentInbox, pass_time
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import PAYLOAD, AgentInbox, pass_time
 
 pytestmark = pytest.mark.quick
 

@@ -6,8 +6,8 @@ from restante.errors import StaleClaim
 from restante.inbox.events.failures import Failure, FailureOutcome
 from restante.inbox.leasing.settle import Release, release_consumer
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

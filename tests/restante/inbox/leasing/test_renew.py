@@ -8,8 +8,8 @@ from sqlalchemy import select
 from restante.errors import StaleClaim
 from restante.lifecycle import State
 from restante.models.inbox import EventContent
-from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import AgentInbox, pass_time, set_rules
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

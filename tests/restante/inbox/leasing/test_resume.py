@@ -20,10 +20,10 @@ from restante.lifecycle import State
 from restante.models.members import FormDraft
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.quarantine.factories import admin_of
 from tests.restante.snapshot import unchanged
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]

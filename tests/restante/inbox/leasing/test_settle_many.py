@@ -5,8 +5,8 @@ from restante.ids import new_id
 from restante.inbox.events.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew
 from restante.lifecycle import State
-from testkit.factories import AgentInbox
 from tests.restante.snapshot import only_changing
+from tests.support.factories import AgentInbox
 
 
 def test_settlements_succeed_or_fail_independently(

@@ -15,8 +15,8 @@ from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, InboxSignal
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.inbox.test_statement_counts import record_statements
+from tests.support.factories import AgentInbox, Tenant, make_tenant, pass_time
 
 MAX_HOPS = 3
 

@@ -14,8 +14,8 @@ from restante.models.accounts import PrincipalKind
 from restante.models.inbox import IdempotencyKey
 from restante.permissions.principal import Principal
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

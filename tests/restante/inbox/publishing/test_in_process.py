@@ -13,8 +13,8 @@ from restante.inbox import publish
 from restante.inbox.events.publication import Published
 from restante.models.accounts import Tenant
 from restante.models.notifications import Notification
-from testkit.factories import AgentInbox
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox
 
 
 @pytest.fixture

@@ -27,9 +27,9 @@ from restante.errors import (
 from restante.inbox import Published, message, producer_of, publish
 from restante.lifecycle import State
 from restante.models.accounts import Client, GrantedScope
-from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.quick
 

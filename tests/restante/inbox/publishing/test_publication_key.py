@@ -11,8 +11,8 @@ from restante.lifecycle import State
 from restante.models.accounts import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 
 def test_same_key_and_body_return_the_existing_event(inbox: AgentInbox) -> None:

@@ -16,8 +16,8 @@ from restante.models.inbox import EventContent, InboxEvent
 from restante.models.notifications import Notification
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.storage.clock import database_now
-from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

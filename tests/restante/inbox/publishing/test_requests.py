@@ -13,8 +13,8 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.publishing.publish import publish_requests
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
-from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, Tenant, make_tenant
 from tests.support.groups import publish_request, run_group
 
 

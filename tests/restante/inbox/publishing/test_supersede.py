@@ -9,8 +9,8 @@ from restante.inbox.events.publication import Published
 from restante.inbox.publishing import supersede
 from restante.lifecycle import State
 from restante.models.inbox import SupersedeKey
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import changed_events, snapshot, unchanged
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 
 def put(inbox: AgentInbox, **members: object) -> Published:

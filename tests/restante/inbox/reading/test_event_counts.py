@@ -5,7 +5,7 @@ from typing import Any
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.reading import event_counts as stats_module
 from restante.inbox.reading.event_counts import load_stats
-from testkit.factories import AgentInbox, pass_time
+from tests.support.factories import AgentInbox, pass_time
 
 
 def get_stats(inbox: AgentInbox) -> dict[str, Any]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from restante.callbacks.callbacks import CallbackTransition
 from restante.egress.errors import FailureCause
 from restante.inbox.reading.presence import COUNT_CAP, PresenceCache, get_presence
-from testkit.factories import AgentInbox, make_tenant
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant
 
 
 def pending(cache: PresenceCache, inbox: AgentInbox, head: int = 0) -> int:

@@ -5,8 +5,8 @@ import pytest
 from restante.errors import InsufficientScope, NotFound
 from restante.ids import new_id
 from restante.permissions.scopes import ScopeAction
-from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, Tenant
 
 
 def test_every_state_can_be_read_by_its_id(

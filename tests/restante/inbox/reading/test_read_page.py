@@ -14,8 +14,8 @@ from restante.lifecycle import State
 from restante.models.inbox import Inbox
 from restante.models.notifications import Node, OpenStream
 from restante.storage.clock import database_now
-from testkit.factories import AgentInbox, pass_time
 from tests.restante.snapshot import unchanged
+from tests.support.factories import AgentInbox, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

@@ -10,7 +10,7 @@ from restante.inbox.reading.receipts import ReceiptQuery, list_receipts
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import TenantScope
-from testkit.factories import AgentInbox, Tenant, pass_time
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 
 def page(inbox: AgentInbox, by: Principal, **query: object) -> tuple[list[str], str | None]:

@@ -13,7 +13,7 @@ from restante.inbox.reading.receipts import ReceiptQuery, get_receipt, list_rece
 from restante.models.accounts import PrincipalKind
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
+from tests.support.factories import AgentInbox, Tenant, make_tenant, pass_time
 
 
 def read_receipt(inbox: AgentInbox, event_id: bytes, by: Principal | None = None) -> dict[str, Any]:

@@ -12,8 +12,8 @@ from restante.lifecycle import State
 from restante.models.accounts import PrincipalKind
 from restante.models.inbox import EventFailure
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import AgentInbox, Tenant, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

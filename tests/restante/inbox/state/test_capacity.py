@@ -12,9 +12,9 @@ from restante.cache import LRUCache
 from restante.coordination.routing import list_candidates
 from restante.errors import InboxFull
 from restante.inbox.leasing.settle import Ack, Reject
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
-from testkit.plans import statements_of
 from tests.restante.snapshot import unchanged
+from tests.support.databases.plans import statements_of
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

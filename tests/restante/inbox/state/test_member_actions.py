@@ -6,8 +6,8 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.races.verbs import delivering_now, member_releasing
+from tests.support.factories import AgentInbox, pass_time, set_rules
 
 
 def test_old_holder_is_stale_even_before_the_next_claim(inbox: AgentInbox) -> None:

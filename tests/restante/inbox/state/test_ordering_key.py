@@ -6,8 +6,8 @@ import pytest
 
 from restante.inbox.leasing.commit import commit_through
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

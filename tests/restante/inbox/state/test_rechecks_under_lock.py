@@ -23,7 +23,7 @@ from restante.inbox.state import cancel as cancel_module
 from restante.inbox.state import ordering, retention, timers
 from restante.lifecycle import State
 from restante.quarantine import redrive
-from testkit.factories import AgentInbox, Event, pass_time
+from tests.support.factories import AgentInbox, Event, pass_time
 
 Change = Callable[[Session], Any]
 

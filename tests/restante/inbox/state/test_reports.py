@@ -7,7 +7,7 @@ import pytest
 
 from restante.ids import Prefix, encode_id
 from restante.lifecycle import State
-from testkit.factories import AgentInbox, Tenant, pass_time
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 ALL = frozenset({"quarantined", "expired", "cancelled"})
 

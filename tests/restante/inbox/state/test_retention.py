@@ -18,8 +18,8 @@ from restante.inbox.state.retention import (
 )
 from restante.lifecycle import State
 from restante.models.inbox import ArchivedEvent, EventContent
-from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.factories import AgentInbox, Tenant, pass_time, set_rules
 
 pytestmark = pytest.mark.quick
 

@@ -11,10 +11,10 @@ from restante.inbox.reading.event_counts import load_stats
 from restante.inbox.state.timers import due_inboxes, oldest_due
 from restante.lifecycle import State
 from restante.storage.clock import database_now
-from testkit.entries import find_wrong_entries
-from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.event_states import LONG_SECONDS
 from tests.restante.snapshot import only_changing, unchanged
+from tests.support.databases.entries import find_wrong_entries
+from tests.support.factories import AgentInbox, Tenant, pass_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("stopped_clock")]
 

@@ -29,12 +29,12 @@ from restante.models.coordination import Assignment
 from restante.models.inbox import EventFailure, InboxEvent
 from restante.models.notifications import Notification
 from restante.storage.clock import database_now
-from testkit.entries import find_wrong_entries
-from testkit.factories import AgentInbox, Event, Tenant, pass_time
 from tests.races.verbs import asking
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off
+from tests.support.databases.entries import find_wrong_entries
+from tests.support.factories import AgentInbox, Event, Tenant, pass_time
 
 pytestmark = pytest.mark.quick
 

@@ -6,8 +6,8 @@ from restante.accounts.clients import get_client
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client, PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
-from testkit.factories import AgentInbox
 from tests.restante.reporting.test_inbox_list import member
+from tests.support.factories import AgentInbox
 
 
 def find_agent(inbox: AgentInbox, agent_id: bytes) -> Client:

@@ -29,10 +29,10 @@ from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now
 from restante_server.jobs.stats import record_arrivals, write_sample
-from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.reporting.stats.support import find_agent, load_points
 from tests.restante.reporting.test_inbox_list import member
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.quick

@@ -14,8 +14,8 @@ from restante.inbox import publish
 from restante.storage.engine import make_engine
 from restante.storage.mysql.batch import execute_batch
 from restante.storage.statements import BulkInsert, CompiledStatement
-from testkit.factories import AgentInbox
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.servers_only
 

@@ -23,7 +23,7 @@ from restante.storage.mysql.failover import (
 from restante.storage.transaction import commit
 from restante_server import extensions
 from restante_server.config import load_settings
-from testkit.serving import SECRET_KEY
+from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.quick
 

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 
 from restante.storage.mysql.rendering import as_range, literal
 from restante.storage.statements import BulkInsert
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 REUSES_CONNECTION = settings(suppress_health_check=[HealthCheck.function_scoped_fixture])

@@ -29,9 +29,9 @@ from restante.storage.clock import database_now
 from restante.storage.mysql import lost_commits as rewind
 from restante.storage.mysql.lost_commits import LostCommitDetector, SharedMark
 from restante.storage.transaction import Database
-from testkit.factories import AgentInbox, make_tenant
-from testkit.plans import cost_of_transactions
-from tests.support.databases import TestDatabase
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.databases.plans import cost_of_transactions
+from tests.support.factories import AgentInbox, make_tenant
 
 pytestmark = pytest.mark.servers_only
 

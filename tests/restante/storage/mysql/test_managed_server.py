@@ -27,12 +27,12 @@ from restante.storage.url import check_database_url
 from restante_agent.outbox import database as outbox
 from restante_agent.outbox.database import DatabaseMisconfigured
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
-from testkit import servers
-from testkit.serving import RestanteCommand, Served
 from tests.acceptance.deployment import Deployment, call
 from tests.blueprints.support.a2a import answer
 from tests.blueprints.support.world import open_world, verbs
-from tests.support.database_proxy import database_proxy
+from tests.support.databases import servers
+from tests.support.databases.proxy import database_proxy
+from tests.support.serving import RestanteCommand, Served
 
 pytestmark = [pytest.mark.servers_only, pytest.mark.slow]
 

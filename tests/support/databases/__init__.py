@@ -1,0 +1,1 @@
+"""Start private database servers, and look at their locks, statements and query plans."""

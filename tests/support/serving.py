@@ -1,0 +1,236 @@
+"""Run the `restante` command and real gunicorn servers from tests."""
+
+from __future__ import annotations
+
+import atexit
+import json
+import os
+import secrets
+import shlex
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import urllib.request
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from restante.storage.clock import process_now
+from tests.support import forked
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
+
+RESTANTE = Path(sys.executable).with_name("restante")
+ROOT = Path(__file__).resolve().parents[2]
+SECRET_KEY = "a-secret-key-for-tests-that-is-long-enough"
+READY_SECONDS = 60.0
+
+
+@cache
+def scratch() -> Path:
+    """Return a temporary directory for subprocesses, deleted on exit.
+
+    The path is short, because macOS limits socket paths to 103 bytes, and its TMPDIR takes half.
+    """
+    folder = Path(tempfile.mkdtemp(prefix="restante-", dir="/tmp"))
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return folder
+
+
+def environment(database_url: str, settings: Mapping[str, str]) -> dict[str, str]:
+    """Return this process's environment with only the given Restante settings."""
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("RESTANTE_")
+    }
+    fixed = {
+        "RESTANTE_DATABASE_URL": database_url,
+        "RESTANTE_INSTANCE": str(scratch() / "instance"),
+        "RESTANTE_SECRET_KEY": SECRET_KEY,
+        "XDG_RUNTIME_DIR": str(scratch()),
+    }
+    return {**inherited, **fixed, **settings}
+
+
+def copy_sqlite_template(database_url: str) -> None:
+    """If the URL names a missing SQLite file, create it without running the migrations again."""
+    file = Path(database_url.removeprefix("sqlite:///"))
+    if not file.is_absolute() or file.exists():
+        return
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    shutil.copy(_migrate_sqlite_template(), file)
+    with closing(sqlite3.connect(file)) as connection, connection:
+        connection.execute(
+            "UPDATE restante_database_epoch SET epoch_id = ?, started_at = ?",
+            (secrets.token_hex(16), process_now()),
+        )
+
+
+@cache
+def _migrate_sqlite_template() -> Path:
+    file = scratch() / "template.db"
+    RestanteCommand(f"sqlite:///{file}").text("db", "upgrade")
+    return file
+
+
+class RestanteCommand:
+    """Runs `restante …` against a database."""
+
+    def __init__(self, database_url: str, *, settings: Mapping[str, str] | None = None) -> None:
+        self.environment = environment(database_url, settings or {})
+
+    def run(self, *words: str, timeout_seconds: float = 60.0) -> subprocess.CompletedProcess[str]:
+        """Run a command and return the result, whatever its exit code."""
+        return forked.run(words, env=self.environment, cwd=ROOT, timeout_seconds=timeout_seconds)
+
+    def text(self, *words: str) -> str:
+        """Run a command that must succeed and return its output."""
+        done = self.run(*words)
+        if done.returncode:
+            raise AssertionError(
+                f"restante {' '.join(words)}: exit {done.returncode}\n{done.stdout}{done.stderr}"
+            )
+        return done.stdout
+
+    def json(self, *words: str) -> dict[str, Any]:
+        """Run a command with `--json` and return the parsed output."""
+        answer = json.loads(self.text(*words, "--json"))
+        assert isinstance(answer, dict), answer
+        return answer
+
+    def upgrade(self) -> None:
+        """Migrate the database to the current schema. A new SQLite file starts as a copy."""
+        copy_sqlite_template(self.environment["RESTANTE_DATABASE_URL"])
+        self.text("db", "upgrade")
+
+    def create_tenant(self, name: str) -> str:
+        """Create a tenant that accepts unsigned requests and return its ID."""
+        return str(self.json("tenant", "create", name, "--unsigned-ok")["tenant_id"])
+
+    def create_project(self, tenant: str, slug: str) -> str:
+        return str(self.json("project", "create", "--tenant", tenant, slug)["project_id"])
+
+    def create_agent(
+        self, tenant: str, name: str, *, grants: tuple[str, ...] = ()
+    ) -> dict[str, Any]:
+        """`{agent_id, client_id, client_secret}`."""
+        options = [part for grant in grants for part in ("--grant", grant)]
+        return self.json("agent", "create", "--tenant", tenant, "--name", name, *options)
+
+    def create_service(self, tenant: str, name: str, *, scopes: tuple[str, ...]) -> dict[str, Any]:
+        """`{service_id, client_id, client_secret}`."""
+        options = [part for scope in scopes for part in ("--scope", scope)]
+        return self.json("service", "create", "--tenant", tenant, "--name", name, *options)
+
+
+class RestanteProcess(Process):
+    """A running `restante …` whose output goes to a file."""
+
+    def __init__(self, words: Sequence[str], *, log: Path, env: Mapping[str, str]) -> None:
+        log.parent.mkdir(parents=True, exist_ok=True)
+        self.log = log
+        self.popen = forked.Forked(words, env=env, cwd=ROOT, stdout=log, stderr=log)
+
+
+class Served:
+    """A `restante serve` with its workers, on a free loopback port."""
+
+    def __init__(
+        self,
+        database_url: str,
+        *,
+        log: Path,
+        workers: int = 1,
+        port: int | None = None,
+        settings: Mapping[str, str] | None = None,
+        demo: bool = False,
+    ) -> None:
+        """Start the server. The caller must then call `wait_until_ready`."""
+        self.port = port or free_port()
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.workers = workers
+        self.demo = demo
+        self.settings = {"RESTANTE_PUBLIC_URL": self.url, **(settings or {})}
+        self.database_url = database_url
+        self.log = log
+        self.process = self._start()
+
+    def _start(self) -> Process:
+        options = ["--host", "127.0.0.1", "--port", str(self.port), "--workers", str(self.workers)]
+        options += ["--demo"] if self.demo else []
+        return RestanteProcess(
+            ["serve", *options], log=self.log, env=environment(self.database_url, self.settings)
+        )
+
+    @property
+    def command(self) -> RestanteCommand:
+        """Return a CLI runner with the same settings."""
+        return RestanteCommand(self.database_url, settings=self.settings)
+
+    def demo_credentials(self, client: str) -> tuple[str, str]:
+        """Return the client ID and secret of the demo's "agent" or "producer"."""
+        instance = Path(environment(self.database_url, self.settings)["RESTANTE_INSTANCE"])
+        words = shlex.split((instance / f"demo-{client}.env").read_text())
+        variables = dict(word.split("=", 1) for word in words if "=" in word)
+        return variables["RESTANTE_CLIENT_ID"], variables["RESTANTE_CLIENT_SECRET"]
+
+    def is_ready(self) -> bool:
+        """Return whether `/health/ready` returns 200. Raise if the process has exited."""
+        if not self.process.is_running():
+            raise AssertionError(
+                f"`restante serve` exited. Its log ends with:\n{self.process.tail()}"
+            )
+        try:
+            with urllib.request.urlopen(f"{self.url}/health/ready", timeout=5) as answer:
+                return bool(answer.status == 200)
+        except OSError:
+            return False
+
+    def wait_until_ready(self) -> None:
+        """Wait until the server is ready. A timeout error includes its log."""
+        try:
+            wait_until(self.is_ready, f"{self.url} to be ready", timeout_seconds=READY_SECONDS)
+        except AssertionError as error:
+            raise AssertionError(f"{error}\n{self.process.tail()}") from error
+
+    def worker_pids(self) -> list[int]:
+        """Return the PIDs of the web workers."""
+        return [child.pid for child in psutil.Process(self.process.pid).children()]
+
+    def kill_worker(self, pid: int) -> None:
+        """SIGKILL one web worker; its master starts another."""
+        if pid not in self.worker_pids():
+            raise ValueError(f"Process {pid} is not a worker of {self.url}.")
+        os.kill(pid, signal.SIGKILL)
+
+    def stop(self, *, timeout_seconds: float = 60.0) -> int:
+        """SIGTERM: drain, then end. Return the exit code."""
+        return self.process.stop(timeout_seconds=timeout_seconds)
+
+    def kill(self) -> None:
+        """SIGKILL to master and workers at once."""
+        self.process.kill_group()
+
+    def restart(self) -> None:
+        """Start it again on the same port and database."""
+        self.kill()
+        self.process = self._start()
+        self.wait_until_ready()
+
+
+class UnforkedServer(Served):
+    """A server in a new interpreter, for tests in which the environment affects imports."""
+
+    def _start(self) -> Process:
+        where = ["--host", "127.0.0.1", "--port", str(self.port)]
+        argv: list[str | Path] = [RESTANTE, "serve", *where, "--workers", str(self.workers)]
+        argv += ["--demo"] if self.demo else []
+        env = environment(self.database_url, self.settings)
+        return Process(argv, log=self.log, env=env, cwd=ROOT)
