@@ -101,64 +101,64 @@ dist: venv-runtime ## Build the wheels, source archives and npm package in dist/
 
 .PHONY: dist-test
 dist-test: venv ## Check the packages in dist/, and run each one in a clean environment (options: PYTHON=python3.15)
-	@exec $(BIN)/python -m pytest --artifacts=dist --backends sqlite -n0 tests/packaging/test_artifacts.py \
-		tests/packaging/test_wheels.py::test_wheels_work_with_the_newest_allowed_dependencies $(PYTEST_ARGS)
+	@exec $(BIN)/python -m pytest --artifacts=dist --backends sqlite -n0 tests/end_to_end/packaging/test_artifacts.py \
+		tests/end_to_end/packaging/test_wheels.py::test_wheels_work_with_the_newest_allowed_dependencies $(PYTEST_ARGS)
 
 .PHONY: demo
 demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)
-	@exec $(BIN)/python -m tests.acceptance.full demo $(BACKEND)
+	@exec $(BIN)/python -m tests.end_to_end.acceptance.full demo $(BACKEND)
 
 .PHONY: acceptance
 acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL
 	@for backend in mariadb mysql; do \
-		$(BIN)/python -m tests.chaos.run $$backend --seconds 480 --only-crashes && \
-		$(BIN)/python -m tests.acceptance.full demo $$backend || exit 1; done
+		$(BIN)/python -m tests.simulations.chaos.run $$backend --seconds 480 --only-crashes && \
+		$(BIN)/python -m tests.end_to_end.acceptance.full demo $$backend || exit 1; done
 	@for backend in postgresql mariadb mysql; do \
-		$(BIN)/python -m tests.acceptance.full outbox $$backend || exit 1; done
-	@exec $(BIN)/python -m pytest --full tests/browser
+		$(BIN)/python -m tests.end_to_end.acceptance.full outbox $$backend || exit 1; done
+	@exec $(BIN)/python -m pytest --full tests/end_to_end/browser
 
 .PHONY: chaos
 chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster SECONDS=60 SEED=7 BROKEN=no_fence)
-	@exec $(BIN)/python -m tests.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
+	@exec $(BIN)/python -m tests.simulations.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: soak
 soak: venv ## Use every feature for an hour, and check that nothing keeps growing (options: BACKEND=mariadb/mysql/sqlite SECONDS=3600)
-	@exec $(BIN)/python -m tests.soak.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),3600)
+	@exec $(BIN)/python -m tests.simulations.soak.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),3600)
 
 .PHONY: stress
 stress: venv ## Run random concurrent writes and check the guarantees (options: BACKEND=mariadb/mysql/sqlite SECONDS=60 SEED=7)
-	@exec $(BIN)/python -m tests.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
+	@exec $(BIN)/python -m tests.simulations.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
 .PHONY: model
 model: venv ## Compare random sequences of operations with a reference model (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
-	@exec $(BIN)/python -m tests.model.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
+	@exec $(BIN)/python -m tests.simulations.model.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: drill
 drill: venv ## Rehearse a schema upgrade, a rolling restart and a restore from backup (options: BACKEND=mariadb/mysql SEED=7)
-	@$(BIN)/python -m tests.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))
-	@exec $(BIN)/python -m tests.chaos.restoring $(or $(BACKEND),mariadb)
+	@$(BIN)/python -m tests.simulations.chaos.rolling $(or $(BACKEND),mariadb) $(if $(SEED),--seed $(SEED))
+	@exec $(BIN)/python -m tests.simulations.chaos.restoring $(or $(BACKEND),mariadb)
 
 .PHONY: herd
 herd: venv ## Restart the server while 10,000 agents are connected (options: BACKEND=mariadb/mysql AGENTS=10000 SEED=7)
-	@exec $(BIN)/python -m tests.chaos.herd $(or $(BACKEND),mariadb) --agents $(or $(AGENTS),10000) \
+	@exec $(BIN)/python -m tests.simulations.chaos.herd $(or $(BACKEND),mariadb) --agents $(or $(AGENTS),10000) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: fuzz
 fuzz: venv ## Send hostile input to every endpoint (options: BACKEND=sqlite/mariadb/mysql SECONDS=60 SEED=7)
-	@exec $(BIN)/python -m tests.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
+	@exec $(BIN)/python -m tests.simulations.fuzz.run $(or $(BACKEND),sqlite) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED))
 
 .PHONY: image-test
 image-test: venv ## Build the container image, and run it and the Compose file in a private Docker engine (as root)
-	@exec $(BIN)/python -m tests.image.run
+	@exec $(BIN)/python -m tests.end_to_end.image.run
 
 .PHONY: screenshots
 screenshots: venv ## Save a screenshot of every console page in screenshots/, and update the README's pictures
-	@$(BIN)/python -m tests.browser.readme_images
-	@exec $(BIN)/python -m tests.browser.screenshots
+	@$(BIN)/python -m tests.end_to_end.browser.readme_images
+	@exec $(BIN)/python -m tests.end_to_end.browser.screenshots
 
 .PHONY: clean
 clean: ## Delete .venv and the caches, but keep the data in instance/

@@ -42,7 +42,7 @@ from tests.support.stopped_clock import stop_database_clock
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
 # table of transactions, which is refreshed only when nobody has read it for 100 ms.
-SINGLE_WORKER = ("tests/attacks", "tests/races")
+SINGLE_WORKER = ("tests/end_to_end/attacks", "tests/databases/races")
 # These start first, so that no worker is left alone with a long file at the end.
 LONG = (*SINGLE_WORKER, *(f"tests/{folder}" for folder in tiers.SLOW_FOLDERS), "tests/sdk")
 

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from tests.acceptance import github_bodies, verifiers
-from tests.chaos import clocks
+from tests.end_to_end.acceptance import github_bodies, verifiers
+from tests.simulations.chaos import clocks
 from tests.support.databases import mariadb
 from tests.support.programs import (
     axe_core,

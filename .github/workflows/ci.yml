@@ -98,7 +98,7 @@ jobs:
         run: make test
 
       - name: Test the commands against a real server
-        run: .venv/bin/python -m pytest --backends sqlite tests/sdk/cli tests/sdk/mcp/test_exit.py
+        run: .venv/bin/python -m pytest --backends sqlite tests/sdk/python/cli tests/sdk/python/mcp/test_exit.py
 
   # The server does not run on Windows, so the SDKs are tested against fake servers.
   windows:
@@ -124,10 +124,10 @@ jobs:
         run: |
           python -m pip install --require-hashes -r requirements-dev.lock
           python -m pip install --no-deps --no-build-isolation ./sdk/python
-          python -m pytest --noconftest tests/portability/test_sdk.py
+          python -m pytest --noconftest tests/end_to_end/portability/test_sdk.py
 
       - name: Test the JavaScript SDK
-        working-directory: tests/sdk_js/cases
+        working-directory: tests/sdk/js/cases
         run: |
           mkdir node_modules
           cp -r ../../../sdk/js node_modules/restante-agent

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.docs.pages import ROOT, Block
-from tests.sdk.fake_responses import AGENT, SECRET
+from tests.sdk.python.fake_responses import AGENT, SECRET
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import Block, blocks
-from tests.sdk_js.node_tests import node
+from tests.sdk.js.node_tests import node
 from tests.support.programs.a2a_clients.install import install_javascript_client
 from tests.support.programs.unavailable import run, skip_if_unavailable
 

@@ -24,8 +24,8 @@ SUBJECT_POSITIONS = {
 """The position of the subject argument in each call that creates a finding."""
 PAGE = (ROOT / "docs/reference/doctor.md").read_text().partition("## Findings")[2]
 TEST_FILES = [
-    "acceptance/test_commands.py",
-    "acceptance/test_doctor_self_test.py",
+    "end_to_end/acceptance/test_commands.py",
+    "end_to_end/acceptance/test_doctor_self_test.py",
     "blueprints/admin/test_sources.py",
     "restante/storage/mysql/test_managed_server.py",
     "restante/storage/test_diagnostics.py",

@@ -9,9 +9,9 @@ import pytest
 
 from restante.storage.mysql.failover import REQUIRED_GRANT
 from restante.storage.url import check_database_url
-from tests.chaos.faults import FAULTS_BY_BACKEND
-from tests.chaos.run import arguments
 from tests.docs.pages import ROOT, blocks
+from tests.simulations.chaos.faults import FAULTS_BY_BACKEND
+from tests.simulations.chaos.run import arguments
 from tests.support.databases.group import OF_TESTS, RECOVERY, member_options
 
 PAGE = ROOT / "docs/how-to/run-a-mysql-cluster.md"

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import NullPool, create_engine, text
 
 from tests.docs.pages import ROOT, blocks
-from tests.sdk.real_server import Server
+from tests.sdk.python.real_server import Server
 from tests.support.processes import Process
 
 pytestmark = pytest.mark.version_matrix(reason="repeats a lost connection for each web framework")

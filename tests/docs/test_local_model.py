@@ -13,7 +13,7 @@ import pytest
 from restante_agent import Event, render_untrusted
 from restante_agent.types.inbox import Producer
 from tests.docs.test_outage_guides import GuideAgent
-from tests.sdk.real_server import Server
+from tests.sdk.python.real_server import Server
 from tests.support.programs.local_model import LocalModel
 from tests.support.prompt_texts import JAPANESE, RUSSIAN
 from tests.support.waiting import wait_until

@@ -16,7 +16,7 @@ import pytest
 from restante_agent import Publication
 from tests.docs.pages import ROOT, blocks
 from tests.docs.test_framework_guides import openai_variables
-from tests.sdk.real_server import PROJECT, Account, Server
+from tests.sdk.python.real_server import PROJECT, Account, Server
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import run, skip_if_unavailable

@@ -134,7 +134,10 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
 
 # Mutants that SQLite tests cannot distinguish from the original, with the reason.
 EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
-    ("lock_for_settle", "never `retry_count(session)`"): "how rows are locked: tests/races",
+    (
+        "lock_for_settle",
+        "never `retry_count(session)`",
+    ): "how rows are locked: tests/databases/races",
     ("lock_for_settle", "never `found`"): "only changes which clock is read",
     ("_refuse", "without `locked.rows.get(event_id)`"): "saves statements",
     ("withdraw", "without `locked.rows.get(event_id)`"): "saves statements",

@@ -39,10 +39,10 @@ def make_test(folder: str, marker: pytest.MarkDecorator | None = None, **params:
         ("blueprints", pytest.mark.slow, ["sqlite", "mysql"], ALL),
         ("blueprints", pytest.mark.servers_only, SERVERS, SERVERS),
         ("restante/storage/mysql", None, ALL, ALL),
-        ("migrations", None, ALL, ALL),
-        ("acceptance", None, ["mysql"], ALL),
-        ("acceptance", pytest.mark.all_databases, ALL, ALL),
-        ("races", pytest.mark.one_server("mariadb"), ["mariadb"], ["mariadb"]),
+        ("databases/migrations", None, ALL, ALL),
+        ("end_to_end/acceptance", None, ["mysql"], ALL),
+        ("end_to_end/acceptance", pytest.mark.all_databases, ALL, ALL),
+        ("databases/races", pytest.mark.one_server("mariadb"), ["mariadb"], ["mariadb"]),
     ],
 )
 def test_databases_follow_the_folder_and_the_marker(
@@ -54,13 +54,13 @@ def test_databases_follow_the_folder_and_the_marker(
 
 
 @pytest.mark.parametrize("kind", ALL)
-@pytest.mark.parametrize("folder", ["acceptance", "blueprints", "migrations"])
+@pytest.mark.parametrize("folder", ["end_to_end/acceptance", "blueprints", "databases/migrations"])
 def test_the_only_available_database_is_used(folder: str, kind: str) -> None:
     assert tiers.choose_databases(make_test(folder), [kind], use_all=False) == [kind]
 
 
 def test_one_server_falls_back_to_the_other_server_but_not_to_sqlite() -> None:
-    test = make_test("acceptance", pytest.mark.one_server("mysql"))
+    test = make_test("end_to_end/acceptance", pytest.mark.one_server("mysql"))
     assert tiers.choose_databases(test, ["sqlite", "mariadb"], use_all=False) == ["mariadb"]
     assert tiers.choose_databases(test, ["sqlite"], use_all=False) == []
 
@@ -70,11 +70,11 @@ def test_one_server_falls_back_to_the_other_server_but_not_to_sqlite() -> None:
     ("folder", "marker", "has_mariadb", "expected"),
     [
         ("blueprints", None, True, ["sqlite"]),
-        ("races", pytest.mark.servers_only, True, ["mariadb"]),
-        ("races", pytest.mark.servers_only, False, ["mysql"]),
-        ("races", pytest.mark.one_server("mariadb"), True, []),
+        ("databases/races", pytest.mark.servers_only, True, ["mariadb"]),
+        ("databases/races", pytest.mark.servers_only, False, ["mysql"]),
+        ("databases/races", pytest.mark.one_server("mariadb"), True, []),
         ("blueprints", pytest.mark.slow, True, []),
-        ("acceptance", None, True, []),
+        ("end_to_end/acceptance", None, True, []),
     ],
 )
 def test_fast_tier_takes_at_most_one_database(
@@ -105,10 +105,10 @@ def test_fast_tier_takes_tests_without_a_database() -> None:
         ("new_folder", pytest.mark.slow, "sqlite", "integration"),
         ("new_folder", pytest.mark.servers_only, "mariadb", "integration"),
         ("new_folder", pytest.mark.all_databases, "mariadb", "integration"),
-        ("races", pytest.mark.servers_only, "mysql", "integration"),
+        ("databases/races", pytest.mark.servers_only, "mysql", "integration"),
         ("new_folder", pytest.mark.long_simulation(reason="a week"), "sqlite", "rest"),
-        ("attacks", None, "mysql", "integration"),
-        ("migrations", None, "mariadb", "integration"),
+        ("end_to_end/attacks", None, "mysql", "integration"),
+        ("databases/migrations", None, "mariadb", "integration"),
     ],
 )
 def test_new_test_runs_in_ci_unless_it_opts_out(
@@ -134,7 +134,7 @@ def test_at_most_one_function_in_ten_may_opt_out() -> None:
 
 
 def test_every_package_has_a_quick_test() -> None:
-    packages = ("blueprints", "restante", "restante_server", "sdk")
+    packages = ("blueprints", "restante", "restante_server", "sdk/python")
     files = [path for name in packages for path in (TESTS / name).rglob("test_*.py")]
     covered = {path.parent for path in files if "mark.quick" in path.read_text()}
     assert {path.parent for path in files} - covered == set()
@@ -143,7 +143,7 @@ def test_every_package_has_a_quick_test() -> None:
 def test_listed_folders_exist() -> None:
     folders = (
         *tiers.SLOW_FOLDERS,
-        *tiers.END_TO_END_FOLDERS,
+        *tiers.MYSQL_ONLY_FOLDERS,
         *tiers.ALL_DATABASES_FOLDERS,
     )
     assert [folder for folder in folders if not (TESTS / folder).is_dir()] == []

@@ -10,11 +10,11 @@ are two exceptions, and `--all-databases` turns both off:
 - MariaDB gets the same SQL as MySQL, except from `restante.storage` and the SDK's outbox. But it
   has its own locking, optimizer and DDL. So a test also runs on MariaDB if it is in
   `ALL_DATABASES_FOLDERS`, uses an outbox, or is marked `servers_only` or `all_databases`.
-- The other tests in `END_TO_END_FOLDERS` run only on MySQL. They check processes and HTTP, with
+- The other tests in `MYSQL_ONLY_FOLDERS` run only on MySQL. They check processes and HTTP, with
   SQL that faster tests already run on SQLite.
 
 CI runs most tests on only one of their databases. It runs the races on both servers. It runs the
-migrations, and tests marked `all_databases` outside `END_TO_END_FOLDERS`, on SQLite and one server.
+migrations, and tests marked `all_databases` outside `MYSQL_ONLY_FOLDERS`, on SQLite and one server.
 """
 
 from __future__ import annotations
@@ -32,9 +32,17 @@ OPT_OUTS = ("long_simulation", "version_matrix", "large_download")
 MIN_CI_SHARE = 0.9
 """The share of all test functions that CI must run."""
 
-SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "laptop", "packaging")
-END_TO_END_FOLDERS = ("acceptance", "attacks")
-ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
+MYSQL_ONLY_FOLDERS = ("end_to_end/acceptance", "end_to_end/attacks")
+SLOW_FOLDERS = (
+    *MYSQL_ONLY_FOLDERS,
+    "docs",
+    "end_to_end/browser",
+    "end_to_end/laptop",
+    "end_to_end/packaging",
+    "simulations/chaos",
+    "simulations/fuzz",
+)
+ALL_DATABASES_FOLDERS = ("databases", "restante/inbox", "restante/storage")
 
 
 def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) -> list[str]:
@@ -56,7 +64,7 @@ def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) 
     if _is_in(test.path, ALL_DATABASES_FOLDERS):
         return available
     server = ["mysql"] if "mysql" in servers else servers
-    if _is_in(test.path, END_TO_END_FOLDERS):
+    if _is_in(test.path, MYSQL_ONLY_FOLDERS):
         return server or sqlite
     return sqlite + server
 
@@ -102,12 +110,12 @@ def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
         is_slow = markers.keys() & {"slow", "one_server"} or _is_in(test.path, SLOW_FOLDERS)
         is_wanted = "quick" in markers or has_selection(test.config)
         return "fast" if is_wanted and not is_slow else "integration"
-    if "one_server" in markers or _is_in(test.path, ["races"]):
+    if "one_server" in markers or _is_in(test.path, ["databases/races"]):
         return "integration"
-    if _is_in(test.path, END_TO_END_FOLDERS):
+    if _is_in(test.path, MYSQL_ONLY_FOLDERS):
         is_repeat = markers.keys() & {"servers_only", "all_databases"}
         return "rest" if is_repeat else "integration"
-    is_repeated = "all_databases" in markers or _is_in(test.path, ["migrations"])
+    is_repeated = "all_databases" in markers or _is_in(test.path, ["databases/migrations"])
     return "integration" if is_repeated and database in (fast_server, "postgresql") else "rest"
 
 

@@ -1,4 +1,4 @@
-// Generated from the OpenAPI document by `python -m tests.sdk_js.wire_types`. Do not edit.
+// Generated from the OpenAPI document by `python -m tests.sdk.js.wire_types`. Do not edit.
 // Requests have the SDK's camel-case names. Responses have the names of the HTTP API.
 import type { AttemptFailed } from "./agent.js";
 import type { Publication } from "./client.js";

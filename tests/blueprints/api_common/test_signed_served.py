@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.acceptance.deployment import fetch_token
+from tests.end_to_end.acceptance.deployment import fetch_token
 from tests.support.serving import RestanteCommand, Served
 from tests.support.signer import Signer
 from tests.support.waiting import wait_until

@@ -29,7 +29,7 @@ from tests.blueprints.support.administration import change
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import World, verbs
-from tests.browser.pages import pages_of
+from tests.end_to_end.browser.pages import pages_of
 from tests.support.sample_history import write_sample_history
 
 pytestmark = pytest.mark.quick

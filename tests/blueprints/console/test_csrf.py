@@ -24,7 +24,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.world import World, verbs
-from tests.browser.pages import build_url
+from tests.end_to_end.browser.pages import build_url
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
 CONSOLE = "console."

@@ -1,4 +1,4 @@
-"""Test the claims and the lifetime of an access token. The attacks are in tests/attacks."""
+"""Test the claims and the lifetime of an access token. The attacks are in tests/end_to_end/attacks."""
 
 from __future__ import annotations
 

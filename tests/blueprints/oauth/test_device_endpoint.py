@@ -1,4 +1,4 @@
-"""Tests for device login and refresh over HTTP. The attacks are in tests/attacks."""
+"""Tests for device login and refresh over HTTP. The attacks are in tests/end_to_end/attacks."""
 
 from __future__ import annotations
 

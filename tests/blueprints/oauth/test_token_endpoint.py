@@ -1,4 +1,4 @@
-"""Tests for `POST /oauth/token`. The attacks are in tests/attacks."""
+"""Tests for `POST /oauth/token`. The attacks are in tests/end_to_end/attacks."""
 
 from __future__ import annotations
 

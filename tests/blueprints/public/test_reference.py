@@ -1,4 +1,4 @@
-"""Test the HTML and headers of /api/docs. tests/browser/test_api_reference.py tests the viewer."""
+"""Test the HTML and headers of /api/docs. tests/end_to_end/browser/test_api_reference.py tests the viewer."""
 
 from __future__ import annotations
 

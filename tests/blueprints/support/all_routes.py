@@ -9,7 +9,7 @@ from flask import Flask
 
 from blueprints.api_common.auth import Access, find_access
 from tests.blueprints.support.route_requests import CALLS, Ids
-from tests.browser.pages import build_url
+from tests.end_to_end.browser.pages import build_url
 
 PUBLIC_VALUES = {"name": "reference/http-api", "secret": "x" * 43, "filename": "css/questions.css"}
 

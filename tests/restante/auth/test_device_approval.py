@@ -32,7 +32,7 @@ from restante.members.accounts import create_member
 from restante.members.links import create_link, sign_in_by_link
 from restante.members.sessions import resume_session, revoke_all_sessions
 from restante.models.members import LinkPurpose, Member, Role
-from tests.races.players import Player
+from tests.databases.races.players import Player
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant, make_tenant
 

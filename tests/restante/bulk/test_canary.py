@@ -12,7 +12,7 @@ from restante.inbox.state import cancel
 from restante.lifecycle import State
 from restante.models.bulk import BulkAction, BulkJob, BulkJobItem, JobState
 from restante.notifications.presence import write_presence
-from tests.races.verbs import asking
+from tests.databases.races.verbs import asking
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,

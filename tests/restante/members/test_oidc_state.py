@@ -30,7 +30,7 @@ from restante.members.oidc_users import (
 )
 from restante.members.sessions import resume_session
 from restante.models.members import Member, OidcTransaction, Role
-from tests.races.players import Player
+from tests.databases.races.players import Player
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant
 from tests.support.serving import SECRET_KEY

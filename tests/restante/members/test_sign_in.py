@@ -42,7 +42,7 @@ from restante.models.members import (
     Role,
     SignInLink,
 )
-from tests.races.players import Player
+from tests.databases.races.players import Player
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant, make_tenant
 

@@ -1,6 +1,6 @@
 """The number of rows that each operation may read in a very large inbox.
 
-The tests in tests/query_plans/ check these budgets on the inbox of large_inbox.py.
+The tests in tests/databases/query_plans/ check these budgets on the inbox of large_inbox.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Test the Connect tab. tests/browser/test_onboarding.py runs its snippets."""
+"""Test the Connect tab. tests/end_to_end/browser/test_onboarding.py runs its snippets."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from restante.inbox.leasing.settle import Ack, Release
 from restante.inbox.state import timers
 from restante.lifecycle import State
 from restante.storage.clock import database_now
-from tests.races.verbs import asking
+from tests.databases.races.verbs import asking
 from tests.support.factories import AgentInbox, pass_time, set_rules
 
 

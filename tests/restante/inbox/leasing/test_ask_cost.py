@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.races.verbs import asking
+from tests.databases.races.verbs import asking
 from tests.support.databases.statements import collect_statements
 from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.jobs import make_job

@@ -10,8 +10,8 @@ from restante.inbox.reading.event_counts import load_stats
 from restante.inbox.reading.summary import MAX_POLL_MS, load_initial_state
 from restante.notifications.notify import InboxSignal
 from restante.notifications.tailer import sweep_inboxes
-from tests.races.players import Player
-from tests.races.verbs import claiming, ids
+from tests.databases.races.players import Player
+from tests.databases.races.verbs import claiming, ids
 from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.groups import exchange_request, run_group
 from tests.support.jobs import make_job

@@ -6,7 +6,7 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from tests.races.verbs import delivering_now, member_releasing
+from tests.databases.races.verbs import delivering_now, member_releasing
 from tests.support.factories import AgentInbox, pass_time, set_rules
 
 

@@ -1,6 +1,6 @@
 """Check that operations detect changes made between their unlocked read and their lock.
 
-Each test makes the change in the same transaction. tests/races uses a second transaction.
+Each test makes the change in the same transaction. tests/databases/races uses a second transaction.
 """
 
 from __future__ import annotations

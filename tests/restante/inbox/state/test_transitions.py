@@ -29,7 +29,7 @@ from restante.models.coordination import Assignment
 from restante.models.inbox import EventFailure, InboxEvent
 from restante.models.notifications import Notification
 from restante.storage.clock import database_now
-from tests.races.verbs import asking
+from tests.databases.races.verbs import asking
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off

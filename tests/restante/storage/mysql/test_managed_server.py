@@ -27,9 +27,9 @@ from restante.storage.url import check_database_url
 from restante_agent.outbox import database as outbox
 from restante_agent.outbox.database import DatabaseMisconfigured
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
-from tests.acceptance.deployment import Deployment, call
 from tests.blueprints.support.a2a import answer
 from tests.blueprints.support.world import open_world, verbs
+from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.support.databases import servers
 from tests.support.databases.proxy import database_proxy
 from tests.support.serving import RestanteCommand, Served

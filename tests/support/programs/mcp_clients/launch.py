@@ -18,7 +18,7 @@ from tests.support.programs.pypi import install_environment
 from tests.support.programs.unavailable import Unavailable
 
 HERE = Path(__file__).parent
-GUIDES = HERE.parents[2] / "docs/how-to"
+GUIDES = Path(__file__).parents[4] / "docs/how-to"
 PRIVATE_MARKER = "PRIVATE-MARKER"
 SERVER = str(Path(sys.executable).with_name("restante-agent"))
 
@@ -58,7 +58,7 @@ class Session:
     def run_documented(self, program: Path, **variables: str) -> Process:
         """Run the guide's commands that connect and send a prompt. `home` must have a login."""
         commands = re.findall(
-            r"```sh tested-by=tests/sdk/mcp/test_clients.py\n(.*?)```",
+            r"```sh tested-by=tests/sdk/python/mcp/test_clients.py\n(.*?)```",
             (GUIDES / "connect-claude-code-or-codex.md").read_text(),
             re.DOTALL,
         )

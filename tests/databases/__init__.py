@@ -1,0 +1,1 @@
+"""Tests that need real database servers: migrations, query plans and races."""

@@ -1,0 +1,142 @@
+"""Races for a host's challenge limit, callback activation and delivery leases."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from sqlalchemy.orm import Session
+
+from restante.accounts import caps
+from restante.audit.entries import IN_PROCESS
+from restante.callbacks import registration
+from restante.callbacks.callbacks import CallbackTransition
+from restante.callbacks.registration import CallbackConfig, check_callback_url
+from restante.callbacks.scheduler import Capacity
+from restante.egress.policy import Policy
+from restante.errors import CallbackConflict, RateLimited
+from restante.models.callbacks import CallbackMode
+from restante.storage.lookups import lock_principal
+from tests.blueprints.support.callbacks import SECRET, URL
+from tests.databases.races.players import Player, stop_after
+from tests.restante.callbacks.fakes import VERBS, Hooks
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.factories import make_tenant
+
+
+def together(*works: Callable[[], Any]) -> list[Any]:
+    """Run the functions concurrently and return the result or exception of each."""
+    barrier, outcomes = threading.Barrier(len(works)), [None] * len(works)
+
+    def one(place: int, work: Callable[[], Any]) -> None:
+        barrier.wait(20)
+        try:
+            outcomes[place] = work()
+        except Exception as error:  # noqa: BLE001 - returned to the test
+            outcomes[place] = error
+
+    threads = [threading.Thread(target=one, args=given) for given in enumerate(works)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(60)
+    return outcomes
+
+
+@pytest.mark.servers_only
+def test_concurrent_registrations_respect_the_challenge_limit(database: TestDatabase) -> None:
+    hooks, tenant = Hooks(database), make_tenant(database)
+    wanted = CallbackConfig(
+        check_callback_url("https://hooks.example.com/", Policy()), CallbackMode.NOTIFY, None, 1
+    )
+
+    def register(inbox: Any) -> Callable[[], Any]:
+        return lambda: hooks.challenger.register(
+            inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS
+        )
+
+    for _ in range(8):
+        register(tenant.agent(verbs=VERBS))()
+    outcomes = together(*(register(tenant.agent(verbs=VERBS)) for _ in range(5)))
+    refused = [outcome for outcome in outcomes if isinstance(outcome, Exception)]
+    assert len(refused) == 3
+    assert all(isinstance(error, RateLimited) for error in refused)
+    assert len(hooks.receiver.requests) == 10
+
+
+@pytest.mark.servers_only
+def test_only_one_of_two_overlapping_callbacks_is_activated(database: TestDatabase) -> None:
+    hooks = Hooks(database)
+    inbox = make_tenant(database).agent(verbs=VERBS)
+    callbacks = []
+    for number in range(2):
+        url = check_callback_url(f"https://h{number}.example.com/", Policy())
+        wanted = CallbackConfig(url, CallbackMode.DELIVER, ("p",), 1)
+        callbacks.append(
+            hooks.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)[0]
+        )
+    outcomes = together(
+        *(lambda one=one: hooks.decide(one, CallbackTransition.APPROVE) for one in callbacks)
+    )
+    refused = [outcome for outcome in outcomes if isinstance(outcome, Exception)]
+    assert [type(error) for error in refused] == [CallbackConflict]
+
+
+@pytest.mark.servers_only
+def test_only_one_relay_leases_a_callback(database: TestDatabase) -> None:
+    hooks = Hooks(database)
+    inbox = make_tenant(database).agent(verbs=VERBS)
+    inbox.publish()
+    hooks.active(inbox)
+    relays = [hooks.relay() for _ in range(4)]
+    outcomes = together(
+        *(lambda relay=relay: relay.acquire_leases(Capacity()).leases for relay in relays)
+    )
+    assert sorted(len(turns) for turns in outcomes) == [0, 0, 0, 1]
+
+
+@pytest.mark.servers_only
+def test_two_approvals_of_one_callback_both_succeed(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hooks, inbox = Hooks(database), make_tenant(database).agent(verbs=VERBS)
+    url = check_callback_url("https://hooks.example.com/", Policy())
+    wanted = CallbackConfig(url, CallbackMode.DELIVER, ("p",), 1)
+    callback, _ = hooks.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)
+    both_checked = threading.Barrier(2)
+
+    def lock_together(*args: Any) -> None:
+        both_checked.wait(20)
+        lock_principal(*args)
+
+    monkeypatch.setattr("restante.callbacks.approval.lock_principal", lock_together)
+    outcomes = together(*[lambda: hooks.decide(callback, CallbackTransition.APPROVE)] * 2)
+    assert not [outcome for outcome in outcomes if isinstance(outcome, Exception)]
+
+
+@pytest.mark.servers_only
+def test_registration_locks_the_tenant_before_the_agent(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent, secrets = make_tenant(database).agent(verbs=VERBS).agent, Hooks(database).secrets
+    config = CallbackConfig(check_callback_url(URL, Policy()), CallbackMode.DELIVER, None, 1)
+
+    def lock_like_a_new_schedule(session: Session) -> None:
+        caps.lock_tenant_row(session, agent.tenant_id)
+        lock_principal(session, agent.id)
+
+    with stop_after(monkeypatch, caps, "lock_tenant_row") as stop:
+        first = Player(database, lock_like_a_new_schedule)
+        stop.wait_until_reached()
+        second = Player(
+            database,
+            lambda s: registration.register(
+                s, agent, secrets, config, secret=SECRET, audit=IN_PROCESS
+            ),
+        )
+        second.wait_until_blocked()
+    first.answer()
+    second.answer()
+    assert (first.tries, second.tries) == (1, 1)

@@ -1,0 +1,73 @@
+"""A server with an agent that has A2A turned on, and helpers to call that agent."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.end_to_end.acceptance.conftest import upgraded
+from tests.end_to_end.acceptance.deployment import Deployment, call
+from tests.support.processes import Process
+from tests.support.programs.a2a_clients.clients import Json, OfficialClient
+from tests.support.programs.a2a_clients.install import HERE
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import Served
+from tests.support.waiting import wait_until
+
+
+def turn_on_a2a(deployment: Deployment) -> None:
+    """Make the deployment's agent an A2A agent."""
+    url = f"{deployment.served.url}/api/v1/admin/agents/{deployment.agent['agent_id']}"
+    changes = {"a2a": True, "description": "Shouts.", "capabilities": ["shout"]}
+    status, agent = call(url, deployment.token(deployment.administrator()), changes, method="PATCH")
+    assert status == 200, agent
+
+
+@contextmanager
+def serve_a2a(folder: Path) -> Iterator[Deployment]:
+    """Run a server on SQLite whose agent has A2A turned on."""
+    url = f"sqlite:///{folder}/restante.db"
+    database = upgraded(url)
+    served = Served(url, log=folder / "serve.log")
+    try:
+        served.wait_until_ready()
+        deployment = Deployment(database, served)
+        turn_on_a2a(deployment)
+        yield deployment
+    finally:
+        served.kill()
+        database.engine.dispose()
+
+
+def start_agent(deployment: Deployment, folder: Path, *, lease_seconds: int) -> Process:
+    """Start the agent's process, with its state and log in `folder`."""
+    variables = {
+        "RESTANTE_URL": deployment.served.url,
+        "RESTANTE_CLIENT_ID": deployment.agent["client_id"],
+        "RESTANTE_CLIENT_SECRET": deployment.agent["client_secret"],
+        "RESTANTE_STATE_DIR": str(folder / "state"),
+    }
+    command = [sys.executable, "-u", str(HERE / "agent.py"), str(lease_seconds)]
+    return Process(command, log=folder / "agent.log", env=variables)
+
+
+def connect(
+    kind: type[OfficialClient], deployment: Deployment, caller: Json, folder: Path
+) -> OfficialClient:
+    """Return a client that calls the deployment's agent as `caller`."""
+    url = f"{deployment.served.url}/a2a/{deployment.agent['agent_id']}"
+    return skip_if_unavailable(
+        lambda: kind(url, caller["client_id"], caller["client_secret"], folder)
+    )
+
+
+def submit(client: OfficialClient, message: Json) -> Json:
+    """Send a message and return the task without waiting for the agent."""
+    return client.call("SendMessage", message=message, configuration={"returnImmediately": True})
+
+
+def wait_for_output(agent: Process, text: str) -> None:
+    """Wait until the agent has printed the text."""
+    wait_until(lambda: text in agent.log.read_text(), f"the agent to print {text!r}")

@@ -1,0 +1,55 @@
+"""Stop a real server while a callback's request is open."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from threading import Event, Thread
+
+from flask import Flask, request
+from werkzeug.serving import make_server
+
+from restante_agent import Client, Delivery
+from restante_agent.callbacks import Receiver
+from tests.blueprints.support.callbacks import SECRET
+from tests.end_to_end.acceptance.deployment import call, fetch_token
+from tests.support.serving import Served, copy_sqlite_template
+from tests.support.waiting import wait_until
+
+
+def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
+    serve: Callable[..., Served], tmp_path: Path
+) -> None:
+    attempts: list[int] = []
+    may_finish = Event()
+
+    def handle(delivery: Delivery) -> None:
+        attempts.append(delivery.event.attempts)
+        may_finish.wait()
+
+    copy_sqlite_template(database_url := f"sqlite:///{tmp_path}/restante.db")
+    served = serve(database_url, settings={"RESTANTE_INSTANCE": str(tmp_path)}, demo=True)
+    app, receiver = Flask("endpoint"), Receiver(handle, secrets=[SECRET])
+    app.post("/", endpoint="hook")(lambda: receiver.handle_flask(request))
+    endpoint = make_server("127.0.0.1", served.port + 1, app, threaded=True)
+    Thread(target=endpoint.serve_forever, daemon=True).start()
+    try:
+        with Client(served.url, *served.demo_credentials("agent")) as agent:
+            url = f"http://127.0.0.1:{endpoint.port}/"
+            created = agent.callbacks.create(url, SECRET, projects=["demo"], timeout_seconds=600)
+        scope = "tenant:callbacks:write"
+        admin = served.command.create_service("demo", "admin", scopes=(scope,))
+        approval = f"{served.url}/api/v1/admin/callbacks/{created.callback_id}/approve"
+        call(approval, fetch_token(served.url, admin, scope=scope), {"reason": "It is ours."})
+        wait_until(lambda: attempts, "the demo's first event")
+
+        os.killpg(served.process.pid, signal.SIGINT)
+        wait_until(lambda: not served.process.is_running(), "the server to exit")
+        served.restart()
+        wait_until(lambda: len(attempts) == 2, "the second request", timeout_seconds=120)
+        assert attempts == [1, 1]
+    finally:
+        may_finish.set()
+        endpoint.shutdown()

@@ -1,0 +1,338 @@
+"""Test the nginx, HAProxy, Caddy and Traefik samples in deploy/proxies over TLS."""
+
+from __future__ import annotations
+
+import hmac
+import http.client
+import json
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, ClassVar
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+import httpx
+import pytest
+import trustme
+
+from restante_agent import Client
+from tests.end_to_end.acceptance.conftest import upgraded
+from tests.end_to_end.acceptance.deployment import Deployment
+from tests.end_to_end.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy, Traefik
+from tests.end_to_end.acceptance.test_sources import SECRET, GitHub
+from tests.support.listening import Listener
+from tests.support.ports import free_port
+from tests.support.programs.octokit import sign_with_octokit
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.version_matrix(reason="repeats each check for four reverse proxies")
+
+ODD = "/api/v1//agents/%61%2Fb/..%2f/%2e/memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
+NORMALIZED = "/api/v1//agents/a%2Fb/..%2F/./memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
+"""Traefik always normalizes escapes (RFC 3986, section 6.2.2). The SDKs send that form."""
+
+
+@pytest.fixture(scope="module")
+def authority() -> trustme.CA:
+    return trustme.CA()
+
+
+@pytest.fixture(scope="module")
+def tls(authority: trustme.CA) -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    authority.configure_trust(context)
+    return context
+
+
+@pytest.fixture(params=[Nginx, HAProxy, Caddy, Traefik])
+def kind(request: pytest.FixtureRequest) -> type[Proxy]:
+    one: type[Proxy] = request.param
+    skip_if_unavailable(one.program)
+    return one
+
+
+@pytest.fixture
+def start_proxy(
+    kind: type[Proxy], authority: trustme.CA, tmp_path: Path
+) -> Iterator[Callable[..., Proxy]]:
+    """Return a factory that starts a proxy in front of an upstream address."""
+    started: list[Proxy] = []
+
+    def begin(upstream: str, port: int | None = None) -> Proxy:
+        certificate = authority.issue_cert("localhost")
+        folder = tmp_path / f"proxy-{len(started)}"
+        started.append(kind(folder, certificate, upstream, port or free_port()))
+        return started[-1]
+
+    yield begin
+    for one in started:
+        one.stop()
+
+
+class Echo(BaseHTTPRequestHandler):
+    """Respond with the request's path and headers."""
+
+    protocol_version = "HTTP/1.1"
+    posted: ClassVar[list[bytes]] = []
+
+    def do_GET(self) -> None:
+        echoed = json.dumps({"path": self.path, "fields": dict(self.headers)}).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(echoed)))
+        self.end_headers()
+        self.wfile.write(echoed)
+
+    def do_POST(self) -> None:
+        """Take the request, and end like a server that crashes before its response."""
+        self.posted.append(self.rfile.read(int(self.headers["Content-Length"])))
+        self.close_connection = True
+
+    def log_message(self, *args: object) -> None:
+        pass
+
+
+@pytest.fixture
+def echo() -> Iterator[str]:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Echo)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    yield f"127.0.0.1:{server.server_port}"
+    server.shutdown()
+    server.server_close()
+
+
+def get(url: str, path: str, tls: ssl.SSLContext, **fields: str) -> tuple[int, bytes]:
+    """Status and content; the path goes out as it is written here."""
+    parts = urlsplit(url)
+    connection = http.client.HTTPSConnection(
+        parts.hostname or "", parts.port, context=tls, timeout=20
+    )
+    try:
+        connection.request("GET", path, headers=fields)
+        response = connection.getresponse()
+        return response.status, response.read()
+    finally:
+        connection.close()
+
+
+def test_proxy_preserves_path_and_overwrites_forwarded_headers(
+    start_proxy: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
+) -> None:
+    proxy = start_proxy(echo)
+    claimed = {"X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http"}
+
+    def seen() -> dict[str, Any] | None:
+        status, content = get(proxy.url, ODD, tls, **claimed, **{"X-Forwarded-Host": "evil"})
+        return json.loads(content) if status == 200 else None
+
+    wait_until(lambda: seen() is not None, "the proxy has found what is behind it")
+    echoed = seen()
+    assert echoed is not None
+    assert echoed["path"] == (NORMALIZED if isinstance(proxy, Traefik) else ODD)
+    fields = {name.lower(): text for name, text in echoed["fields"].items()}
+    assert fields["host"] == f"localhost:{proxy.port}"
+    assert fields["x-forwarded-for"] == "127.0.0.1"
+    assert fields["x-forwarded-proto"] == "https"
+    assert fields["x-forwarded-host"] == f"localhost:{proxy.port}"
+    for inside in ("/metrics", "/health/ready"):
+        assert get(proxy.url, inside, tls)[0] == 404
+
+
+def test_proxy_never_repeats_a_post_that_was_sent(
+    start_proxy: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
+) -> None:
+    proxy, body = start_proxy(echo), uuid4().bytes
+    wait_until(lambda: get(proxy.url, "/", tls)[0] == 200, "the proxy has found it")
+    response = httpx.post(proxy.url, content=body, verify=tls, trust_env=False, timeout=60)
+    assert (response.status_code, Echo.posted.count(body)) == (502, 1)
+
+
+@pytest.fixture(scope="module")
+def server_and_port(
+    migrated_on: Callable[[str], str], tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[Deployment, int]]:
+    """Yield a server and the proxy port that its public URL names."""
+    url, port, folder = migrated_on("sqlite"), free_port(), tmp_path_factory.mktemp("served")
+    settings = {
+        "RESTANTE_INSTANCE": str(folder / "instance"),
+        "RESTANTE_TRUSTED_PROXIES": "1",
+        "RESTANTE_PUBLIC_URL": f"https://localhost:{port}",
+    }
+    served = Served(url, log=folder / "log", settings=settings)
+    try:
+        served.wait_until_ready()
+        one = Deployment(upgraded(url), served)
+        yield one, port
+        one.close()
+        one.database.engine.dispose()
+    finally:
+        served.process.kill_group()
+
+
+def listen(deployment: Deployment, proxy: Proxy, tls: ssl.SSLContext) -> Listener:
+    address = deployment.address("subscribe", url=proxy.url)
+    deployment.listeners.append(Listener(address, deployment.token(deployment.agent), tls=tls))
+    return deployment.listeners[-1]
+
+
+def test_stream_and_doctor_work_through_proxy(
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    authority: trustme.CA,
+    tmp_path: Path,
+) -> None:
+    """A buffering proxy would hold back the first frames, which are far smaller than its buffer."""
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    listener = listen(one, proxy, tls)
+    listener.wait_for("ready")
+    listener.wait_for_ring(one.publish()["sequence_number"])
+    trusted = tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(str(trusted))
+    settings = {
+        **one.served.settings,
+        "SSL_CERT_FILE": str(trusted),
+        "RESTANTE_CLIENT_ID": one.agent["client_id"],
+        "RESTANTE_CLIENT_SECRET": one.agent["client_secret"],
+    }
+    command = RestanteCommand(one.served.database_url, settings=settings)
+    found = command.json("doctor", "--url", proxy.url)["findings"]
+    assert [finding for finding in found if finding["level"] != "note"] == []
+
+
+def test_signed_requests_work_through_proxy(
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    authority: trustme.CA,
+    tmp_path: Path,
+) -> None:
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    authority.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
+    agent = one.add_agent(
+        uuid4().hex, grants=("agent:p:read", "agent:p:claim", "agent:p:memory", "agent:p:publish")
+    )
+    login = (proxy.url, agent["client_id"], agent["client_secret"])
+    with Client(*login, sign=True, state_dir=tmp_path, ca_file=trusted) as client:
+        client.publish(agent["client_id"], {})
+        (event,) = client.claim().events
+        assert event.producer.signed
+        for key in ("a/b", "a b~é?#%;:@+", "заметки/1"):
+            client.memory.put(key, key)
+            assert client.memory.get(key).value == key
+
+
+@pytest.fixture(scope="module")
+def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitHub:
+    return GitHub(server_and_port[0], tls)
+
+
+def test_webhook_source_works_through_proxy(
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    github: GitHub,
+) -> None:
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    body = f'{{ "zen": "\u00e4" ,\r\n"proxy": "{type(proxy).__name__}" }}\n'.encode()
+    accepted = github.count("accepted")
+    assert github.deliver("ping", body, *sign_with_octokit(SECRET, [body])) == 200
+    largest = body.ljust(25 * 1024 * 1024)
+    signature = hmac.digest(SECRET.encode(), largest, "sha256").hex()
+    assert github.deliver("push", largest, f"sha256={signature}") == 200
+    assert github.count("accepted") == accepted + 2
+
+
+@pytest.mark.timeout(240, func_only=True)
+def test_deliveries_wait_for_a_server_that_restarts(
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    github: GitHub,
+) -> None:
+    def deliver() -> int:
+        body = json.dumps({"zen": uuid4().hex}).encode()
+        signature = hmac.digest(SECRET.encode(), body, "sha256").hex()
+        return github.deliver("ping", body, f"sha256={signature}")
+
+    def wait_for_deliveries(count: int) -> None:
+        total = len(sent) + count
+        wait_until(lambda: len(sent) >= total, "more deliveries")
+
+    def restart() -> None:
+        wait_for_deliveries(2)
+        assert one.served.stop() == 0
+        wait_for_deliveries(2)
+        one.served.restart()
+        wait_for_deliveries(4)
+
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    for agent in [
+        one.add_agent(uuid4().hex) for _ in range(5)
+    ] * 8:  # Draining takes its full time.
+        one.listen(agent=agent).wait_for("ready")
+    accepted, duplicates = github.count("accepted"), github.count("duplicate")
+    sent: list[Future[int]] = []
+    with ThreadPoolExecutor(100) as pool:
+        restarted = pool.submit(restart)
+        while not wait([restarted], 0.5).done:
+            sent.append(pool.submit(deliver))
+    restarted.result()
+    assert [delivery.result() for delivery in sent] == [200] * len(sent)
+    assert (github.count("accepted"), github.count("duplicate")) == (
+        accepted + len(sent),
+        duplicates,
+    )
+
+
+@pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
+def test_proxy_reload_closes_streams_after_grace_period(
+    start_proxy: Callable[..., Proxy], server_and_port: tuple[Deployment, int], tls: ssl.SSLContext
+) -> None:
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    listener = listen(one, proxy, tls)
+    listener.wait_for("ready")
+    proxy.reload()
+    wait_until(lambda: "x-generation" in head(proxy.url, "/problems", tls), "the new settings")
+    assert not listener.ended.is_set()
+    listener.wait_for_ring(one.publish()["sequence_number"])
+
+    def reconnect() -> Listener | None:
+        """None: one of the old processes has taken it, which had not heard of the new settings yet."""
+        again = listen(one, proxy, tls)
+        again.wait_for("ready")
+        return again if "x-generation" in again.head.lower() else None
+
+    again = wait_until(reconnect, "a stream by the new settings")
+    wait_until(listener.ended.is_set, "the old stream's end")
+    again.wait_for_ring(one.publish()["sequence_number"])
+
+
+def head(url: str, path: str, tls: ssl.SSLContext) -> str:
+    """Return the lowercased response headers, or "" while the proxy is reloading."""
+    parts = urlsplit(url)
+    connection = http.client.HTTPSConnection(
+        parts.hostname or "", parts.port, context=tls, timeout=20
+    )
+    try:
+        connection.request("GET", path)
+        return str(connection.getresponse().headers).lower()
+    except OSError:
+        return ""
+    finally:
+        connection.close()

@@ -1,0 +1,124 @@
+"""Deliver to a slow handler behind a real Caddy that requires a password."""
+
+from __future__ import annotations
+
+import base64
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import trustme
+from flask import Flask, request
+from werkzeug.serving import make_server
+
+from restante_agent import Client, Delivery
+from restante_agent.callbacks import Receiver
+from tests.blueprints.support.callbacks import SECRET
+from tests.end_to_end.acceptance.deployment import call, fetch_token
+from tests.support.ports import free_port, is_free
+from tests.support.processes import Process
+from tests.support.programs import debian
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.serving import RestanteCommand, Served
+from tests.support.waiting import wait_until
+
+PASSWORD = "the-gateways-password"
+CREDENTIAL = base64.b64encode(f"restante:{PASSWORD}".encode()).decode()
+CADDYFILE = """\
+{{
+    admin off
+    auto_https off
+}}
+https://localhost:{port} {{
+    bind 127.0.0.1
+    tls {certificate} {certificate}
+    basicauth {{
+        restante {password_hash}
+    }}
+    reverse_proxy 127.0.0.1:{upstream}
+}}
+"""
+
+
+@contextmanager
+def serve_behind_caddy(folder: Path, handler: Callable[[Delivery], object]) -> Iterator[int]:
+    """Serve a receiver and yield Caddy's port. `folder` gets the authority's `ca.pem`."""
+    caddy, authority, port = skip_if_unavailable(debian.caddy), trustme.CA(), free_port()
+    authority.cert_pem.write_to_path(folder / "ca.pem")
+    certificate = folder / "cert.pem"
+    authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(certificate)
+    app, receiver = Flask("endpoint"), Receiver(handler, secrets=[SECRET])
+    app.post("/hook", endpoint="hook")(lambda: receiver.handle_flask(request))
+    server = make_server("127.0.0.1", 0, app, threaded=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    hashed = subprocess.check_output([*caddy, "hash-password", "--plaintext", PASSWORD], text=True)
+    config = CADDYFILE.format(
+        port=port, certificate=certificate, password_hash=hashed.strip(), upstream=server.port
+    )
+    (folder / "Caddyfile").write_text(config)
+    proxy = Process(
+        [*caddy, "run"], log=folder / "caddy.log", env={"HOME": str(folder)}, cwd=folder
+    )
+    try:
+        wait_until(lambda: not is_free(port), "Caddy to listen")
+        yield port
+    finally:
+        proxy.kill_group()
+        server.shutdown()
+
+
+@pytest.mark.long_simulation(reason="The handler really works for 45 seconds.")
+@pytest.mark.sqlite_only
+@pytest.mark.timeout(300)
+def test_handler_that_takes_45_seconds_runs_once(
+    migrated_database_url: str, serve: Callable[..., Served], tmp_path: Path
+) -> None:
+    runs = []
+
+    def handle(delivery: Delivery) -> str:
+        runs.append(delivery.event.event_id)
+        assert not delivery.wait_stopped(45)
+        return "done"
+
+    command = RestanteCommand(migrated_database_url)
+    tenant = command.create_tenant("acme")
+    command.create_project(tenant, "main")
+    grants = tuple(f"agent:main:{verb}" for verb in ("read", "claim", "publish", "callback"))
+    agent = command.create_agent(tenant, "slow", grants=grants)
+    admin = command.create_service(tenant, "admin", scopes=("tenant:callbacks:write",))
+    with serve_behind_caddy(tmp_path, handle) as port:
+        settings = {
+            "RESTANTE_EGRESS_ALLOW": f"localhost:{port}",
+            "RESTANTE_EGRESS_CA_FILE": str(tmp_path / "ca.pem"),
+            "RESTANTE_LOG_REQUESTS": "on",
+        }
+        served, url = (
+            serve(migrated_database_url, settings=settings),
+            f"https://localhost:{port}/hook",
+        )
+        token = fetch_token(served.url, agent, scope=" ".join(grants))
+        api = f"{served.url}/api/v1"
+        body = {"url": url, "secret": SECRET, "mode": "deliver"}
+        assert "HTTP 401" in call(f"{api}/agents/me/callbacks", token, body)[1]["detail"]
+        headers = {"Authorization": f"Basic {CREDENTIAL}"}
+        _, created = call(f"{api}/agents/me/callbacks", token, {**body, "headers": headers})
+        approval = f"{api}/admin/callbacks/{created['callback_id']}/approve"
+        admin_token = fetch_token(served.url, admin, scope="tenant:callbacks:write")
+        assert call(approval, admin_token, {"reason": "It is ours."})[1]["status"] == "active"
+
+        with Client(
+            served.url, client_id=agent["client_id"], client_secret=agent["client_secret"]
+        ) as client:
+            event_ids = [client.publish("slow", {}, type="task").event_id for _ in range(3)]
+
+            def list_results() -> list[object]:
+                return [client.receipts.get(event_id).result for event_id in event_ids]
+
+            wait_until(lambda: len(runs) >= 3, "three runs")
+            assert list_results() == [None] * 3  # They overlap.
+            wait_until(lambda: list_results() == ["done"] * 3, "the results", timeout_seconds=120)
+    assert runs == event_ids
+    assert CREDENTIAL not in served.log.read_text()

@@ -1,0 +1,68 @@
+"""Fixtures for the server under attack and its clients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from sqlalchemy import Engine
+
+from restante.storage.engine import make_engine
+from restante.storage.transaction import Database
+from tests.blueprints.support.world import open_world
+from tests.end_to_end.attacks.http_client import new_address
+from tests.end_to_end.attacks.target_server import Attacker, TargetServer, Tenant
+from tests.support.databases.per_worker import create_migrated, empty_tables
+from tests.support.serving import Served
+
+
+@pytest.fixture(scope="package")
+def real_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Served]:
+    """Start one `restante serve` for all attacks that need it."""
+    served = Served(
+        create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder),
+        log=worker_folder / f"attacks-{backend}.log",
+        workers=1 if backend == "sqlite" else 2,
+        settings={"RESTANTE_INSTANCE": str(worker_folder / f"attacks-{backend}")},
+    )
+    try:
+        served.wait_until_ready()
+        yield served
+    finally:
+        served.kill()
+
+
+@pytest.fixture
+def target_server(
+    request: pytest.FixtureRequest, tables_on: Callable[[str], tuple[str, Engine]]
+) -> Iterator[TargetServer]:
+    """Return `real_server` if the test uses it, and otherwise an application in this process.
+
+    The application runs on SQLite, unless the test uses `backend`.
+    """
+    if "real_server" in request.fixturenames:
+        served = request.getfixturevalue("real_server")
+        engine = make_engine(served.database_url)
+        yield TargetServer(served.port, Database(engine))
+        engine.dispose()
+        return
+    has_backend = "backend" in request.fixturenames
+    url, engine = tables_on(request.getfixturevalue("backend") if has_backend else "sqlite")
+    empty_tables(engine)
+    with open_world(url, {"public_url": "http://127.0.0.1:8000"}, populate=False) as world:
+        yield TargetServer(8000, world.state.database, world.app)
+
+
+@pytest.fixture
+def acme(target_server: TargetServer) -> Tenant:
+    """A tenant with projects a and b."""
+    return target_server.tenant()
+
+
+@pytest.fixture
+def alice(acme: Tenant) -> Attacker:
+    """Return an agent with a token to read and claim in project a, at its own address."""
+    one = acme.agent()
+    one.address = new_address()
+    return one.signed_in()

@@ -1,0 +1,65 @@
+"""Console members that send session cookies and forms over HTTP."""
+
+from __future__ import annotations
+
+import re
+import secrets
+from dataclasses import dataclass
+from urllib.parse import urlencode
+
+from sqlalchemy import update
+
+from restante.members.accounts import create_member
+from restante.members.sessions import begin_session
+from restante.models import members
+from restante.models.members import LoginMethod, Role
+from tests.end_to_end.attacks.http_client import FORM, HttpClient, Response, new_address
+from tests.end_to_end.attacks.target_server import Tenant
+
+_CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
+
+
+@dataclass(frozen=True)
+class Member:
+    """A signed-in member with its own source address."""
+
+    id: bytes
+    public_id: str
+    session: str
+    http: HttpClient
+    origin: str
+
+    def get(self, target: str) -> Response:
+        return self.http.send("GET", target, {"Cookie": self._cookie})
+
+    def post(self, target: str, *, csrf: str | None = None, **form: str) -> Response:
+        """Submit a form of the /device page, by default with its CSRF token."""
+        if csrf is None:
+            found = _CSRF.search(self.get("/device").body)
+            assert found
+            csrf = found[1].decode()
+        fields = {"Cookie": self._cookie, "Origin": self.origin, "Content-Type": FORM}
+        return self.http.send("POST", target, fields, urlencode({"csrf": csrf, **form}).encode())
+
+    def approve(self, code: str, **form: str) -> Response:
+        return self.post("/device/approve", user_code=code, same="yes", **form)
+
+    def refuse(self, code: str) -> Response:
+        return self.post("/device/refuse", user_code=code)
+
+    @property
+    def _cookie(self) -> str:
+        return f"restante-session={self.session}"
+
+
+def new_member(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Member:
+    """Create a member of the tenant who has just signed in."""
+    target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
+    who = target_server.run(lambda s: create_member(s, tenant.id, email=email, role=role))
+    target_server.change(
+        update(members.Member).where(members.Member.member_id == who.id).values(status="active")
+    )
+    session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
+    return Member(
+        who.id, who.public_id, session, target_server.http(new_address()), target_server.issuer
+    )

@@ -1,0 +1,202 @@
+"""Attacks on POST /oauth/token (JO-052 to JO-064)."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from urllib.parse import urlencode
+
+import pytest
+
+from restante.auth.rate_limits import MAX_FAILURES
+from tests.end_to_end.attacks.http_client import FORM, Response, basic
+from tests.end_to_end.attacks.target_server import Attacker, Tenant, unknown_id
+from tests.support.serving import Served
+
+pytestmark = pytest.mark.usefixtures("backend")
+
+PLAIN = {"grant_type": "client_credentials"}
+TOKEN = "/oauth/token"
+
+
+def body(alice: Attacker, content: str, **fields: str) -> Response:
+    """POST a raw form body."""
+    given = [*alice.basic.items(), ("Content-Type", FORM), *fields.items()]
+    return alice.http.send("POST", TOKEN, given, content.encode())
+
+
+def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: Served) -> None:
+    query = urlencode({"client_id": alice.id, "client_secret": alice.secret})
+    response = alice.http.form(f"{TOKEN}?{query}", **PLAIN)
+    assert response.error == "400 invalid_request"
+    for more in (
+        "grant_type=client_credentials",
+        "scope=agent:a:read",
+        "x",
+        query,
+        f"client_id={alice.id}",
+    ):
+        assert (
+            alice.http.form(f"{TOKEN}?{more}", alice.basic, **PLAIN).error == "400 invalid_request"
+        )
+    assert alice.secret not in real_server.log.read_text()
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
+def test_jo_053_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
+    target = f"{TOKEN}?grant_type=client_credentials"
+    response = alice.http.send(method, target, alice.basic)
+    assert (response.status, response.headers["Allow"]) == (405, "POST")
+    assert response.headers["Content-Type"] == "application/json"
+
+
+@pytest.mark.usefixtures("real_server")
+def test_jo_054_two_authentication_methods_are_rejected(alice: Attacker, acme: Tenant) -> None:
+    eve = acme.agent()
+    for form in (
+        {"client_secret": alice.secret},
+        {"client_id": alice.id, "client_secret": alice.secret},
+        {"client_id": eve.id, "client_secret": eve.secret},
+        {"client_id": eve.id},
+        {"client_assertion": "a.b.c"},
+        {"client_assertion_type": "x"},
+    ):
+        response = alice.http.form(TOKEN, alice.basic, **PLAIN, **form)
+        assert response.error == "400 invalid_request", form
+    for pair in ((alice, eve), (eve, alice), (alice, alice)):
+        fields = [field for one in pair for field in one.basic.items()]
+        assert alice.http.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
+
+
+def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -> None:
+    responses = [
+        alice.http.form(TOKEN, basic(*credentials), **PLAIN)
+        for credentials in (
+            (alice.id, "wrong"),
+            (unknown_id("agt"), alice.secret),
+            (alice.id.replace("agt_", "svc_"), alice.secret),
+            ("nobody", "x"),
+            (alice.id.upper(), alice.secret),
+        )
+    ]
+    assert {response.error for response in responses} == {"401 invalid_client"}
+    assert len({response.body for response in responses}) == 1
+    assert all(a.headers["WWW-Authenticate"].startswith("Basic realm=") for a in responses)
+
+
+def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
+    """Guesses are limited per address and audited. The right secret still works."""
+    assert alice.http.form(TOKEN, client_id="x", **PLAIN).status == 401  # This is not a guess.
+    wrong, statuses = basic(alice.id, "wrong"), []
+    for _ in range(30):
+        response = alice.http.form(TOKEN, wrong, **PLAIN)
+        statuses.append(response.status)
+    assert statuses == [401] * MAX_FAILURES + [429] * (30 - MAX_FAILURES)
+    entries = alice.target_server.audited("token.refuse", alice.id)
+    assert len(entries) == 1
+    assert {(e.actor_kind, e.actor_id, e.address) for e in entries} == {
+        ("client", alice.id, alice.address)
+    }
+    assert all(entry.request_id for entry in entries)
+    assert "wrong" not in str(entries)
+    assert response.error == "429 temporarily_unavailable"
+    assert 1 <= int(response.headers["Retry-After"]) <= 60
+    assert alice.request_token().status == 200
+    alice.target_server.database.clock_offset = timedelta(seconds=61)
+    assert alice.http.form(TOKEN, wrong, **PLAIN).status == 401
+
+
+def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
+    for content in (
+        "grant_type=client_credentials&grant_type=refresh_token",
+        "grant_type=client_credentials&grant_type=client_credentials",
+        "grant_type=client_credentials&scope=agent:a:read&scope=agent:a:claim",
+        "grant_type=client_credentials&x=1&x=2",
+    ):
+        assert body(alice, content).error == "400 invalid_request"
+
+
+@pytest.mark.parametrize(
+    "grant",
+    ["password", "implicit", "refresh", "\x00\xe9", "Client_Credentials", '\u00e9\n"', "x" * 99],
+)
+def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> None:
+    form = {"username": "x", "password": "y", "code": "z"}
+    assert (
+        alice.request_token(**{**form, "grant_type": grant}).error == "400 unsupported_grant_type"
+    )
+    for content in ("", "grant_type=", "scope=agent:a:read"):
+        assert body(alice, content).error == "400 invalid_request"
+    metadata = alice.http.send("GET", "/.well-known/oauth-authorization-server").json
+    assert grant not in metadata["grant_types_supported"]
+
+
+def test_jo_059_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
+    for kind, content in (
+        ("application/json", b'{"grant_type": "client_credentials"}'),
+        (
+            "multipart/form-data; boundary=x",
+            b'--x\r\nContent-Disposition: form-data; name="grant_type"',
+        ),
+        ("text/plain", b"grant_type=client_credentials"),
+        ("", b"grant_type=client_credentials"),
+    ):
+        fields = [*alice.basic.items(), ("Content-Type", kind)]
+        response = alice.http.send("POST", TOKEN, fields, content)
+        assert response.error == "400 invalid_request", kind
+
+
+def test_jo_060_public_client_cannot_use_client_credentials(alice: Attacker) -> None:
+    for named in (alice.id, "restante-agent", unknown_id("agt"), ""):
+        response = alice.http.form(TOKEN, client_id=named, **PLAIN)
+        assert response.error == "401 invalid_client"
+
+
+def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
+    for scope in (
+        *("agent:a:read agent:a:admin", "agent:a:read agent:a:publish", "agent:b:read"),
+        *("agent:*:read", "agent:a:*", "tenant:events:publish", "agent:a:read  agent:a:claim"),
+        *("openid", "\x00", "agent:a:read,agent:a:claim", "a" * 5000),
+    ):
+        response = alice.request_token(scope)
+        assert response.error == "400 invalid_scope", scope
+        assert "access_token" not in response.json
+
+
+def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> None:
+    """A grant for all projects covers only the client's own tenant."""
+    alice.target_server.tenant("theirs")
+    greedy = alice.tenant.agent("agent:*:read")
+    foreign, nobody = (
+        greedy.request_token("agent:theirs:read"),
+        greedy.request_token("agent:nowhere:read"),
+    )
+    assert foreign.error == nobody.error == "400 invalid_scope"
+    assert foreign.body == nobody.body
+
+
+def test_jo_063_default_scope_is_granted_read_and_claim(acme: Tenant) -> None:
+    every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
+    response = acme.agent(*every, "agent:b:read").request_token()
+    assert response.json["scope"] == "agent:a:claim agent:a:read agent:b:read"
+    assert acme.agent("agent:a:publish").request_token().error == "400 invalid_scope"
+
+
+def test_jo_064_response_has_expected_headers_and_fields(alice: Attacker) -> None:
+    good = alice.request_token()
+    assert good.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
+    bad = [
+        alice.request_token("agent:b:read"),
+        alice.http.form(TOKEN, basic(alice.id, "wrong"), **PLAIN),
+        alice.http.form(TOKEN, alice.basic),
+        alice.http.form("/oauth/revoke", alice.basic),
+        alice.http.form("/oauth/introspect", token="x"),
+        alice.http.form("/oauth/device_authorization", client_id="nobody"),
+    ]
+    for response in (good, *bad):
+        assert response.headers["Cache-Control"] == "no-store"
+        assert response.headers["Content-Type"].startswith("application/json")
+    for response in bad:
+        assert response.json.keys() == {"error", "error_description"}
+        described = response.json["error_description"]
+        assert described.isascii()
+        assert not set(described) & {'"', "\\"}

@@ -1,0 +1,179 @@
+"""Test polling and the forms that htmx submits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+from tests.end_to_end.browser.passkeys import age_sessions
+from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
+from tests.support.databases.per_worker import create_empty
+from tests.support.programs.chromium import STEP_MILLISECONDS
+
+pytestmark = pytest.mark.timeout(400)
+_RECORD_REQUESTS = """
+    window.sent = 0;
+    addEventListener("htmx:beforeRequest", () => window.sent++);
+"""
+
+
+@pytest.fixture(scope="module")
+def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
+    url = create_empty("sqlite", f"restante_{worker_name}_htmx", worker_folder)
+    with seeded_server(url, worker_folder, poison=5) as seeded:
+        yield seeded
+
+
+@pytest.fixture
+def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
+    problems: list[str] = []
+    with server.context(browser) as context:
+        context.set_default_timeout(STEP_MILLISECONDS)
+        expect.set_options(timeout=STEP_MILLISECONDS)
+        context.add_init_script(_RECORD_REQUESTS)
+        page = context.new_page()
+        page.on("pageerror", lambda error: problems.append(str(error)))
+        page.on("console", lambda message: problems.append(message.text))
+        yield page
+    expected = ("status of", "Status Error Code", "ERR_INTERNET", "sendError", "afterRequest")
+    assert [text for text in problems if not any(word in text for word in expected)] == []
+
+
+def open_paused(page: Page, path: str) -> None:
+    """Open a page whose timers run only in `poll`."""
+    page.clock.install(time=0)
+    page.clock.pause_at(86_400)
+    page.goto(path)
+
+
+def poll(page: Page) -> bool:
+    """Let five seconds pass, and wait for the response. Return whether the page polled."""
+    before = page.evaluate("sent")
+    page.clock.run_for(5_000)
+    expect(page.locator(".htmx-request")).to_have_count(0)
+    return bool(page.evaluate("sent") > before)
+
+
+@pytest.mark.parametrize("use", ["checkbox", "text"])
+def test_list_is_not_replaced_during_a_selection(
+    server: SeededServer, page: Page, use: str
+) -> None:
+    open_paused(page, "/inboxes")
+    box = page.locator("#list tbody input").first
+    if use == "checkbox":
+        box.press("Space")
+    else:
+        page.locator("#list tbody a").first.select_text()
+    server.world.agent(TENANT, f"new-{use}", ["agent:research:read"])
+    assert poll(page)
+    expect(page.locator("#list")).not_to_contain_text(f"new-{use}")
+    expect(page.get_by_text("Paused while in use")).to_be_visible()
+    box.uncheck()
+    page.get_by_role("heading", level=1).click()
+    poll(page)
+    expect(page.locator("#list")).to_contain_text(f"new-{use}")
+    expect(page.locator("#live")).to_be_visible()
+
+
+def test_replaced_region_keeps_focus_scroll_and_open_details(page: Page) -> None:
+    open_paused(page, "/inboxes")
+    region = (
+        '<div id="list" hx-swap-oob="true">{}<details><summary>Trace</summary>'
+        f'<div class="truncate">{"w" * 1_000}</div></details></div>'
+    )
+    bodies = iter([region.format("first"), region.format("<a href=/>second</a>")])
+    page.route("**/inboxes", lambda route: route.fulfill(body=next(bodies)))
+    poll(page)
+    page.get_by_text("Trace").click()
+    page.locator("#list .truncate").evaluate("box => { box.scrollLeft = 40; }")
+    poll(page)
+    expect(page.locator("#list")).to_contain_text("second")
+    expect(page.get_by_text("Trace")).to_be_focused()
+    expect(page.locator("#list details")).to_have_attribute("open", "")
+    assert page.locator("#list .truncate").evaluate("box => box.scrollLeft") == 40
+
+
+def test_hidden_tab_does_not_poll(page: Page) -> None:
+    open_paused(page, "/overview")
+    page.evaluate("Object.defineProperty(document, 'hidden', {value: true, configurable: true})")
+    assert not poll(page)
+    page.evaluate("delete document.hidden")
+    assert poll(page)
+
+
+def test_denied_poll_is_shown_and_not_repeated(page: Page) -> None:
+    open_paused(page, "/inboxes")
+    page.route("**/inboxes", lambda route: route.fulfill(status=403))
+    assert poll(page)
+    expect(page.get_by_text("This page is no longer available.")).to_be_visible()
+    assert not poll(page)
+
+
+def test_ended_session_leads_to_sign_in(server: SeededServer, page: Page) -> None:
+    page.goto("/quarantine")
+    age_sessions(server.world.state.database, timedelta(hours=1))
+    page.wait_for_url("**/sign-in?next=/quarantine")
+
+
+def test_ended_session_keeps_typed_input(server: SeededServer, page: Page) -> None:
+    open_paused(page, f"/callbacks/{server.ids['unwanted']}")
+    page.get_by_label("Reason").fill("asked the owner")
+    age_sessions(server.world.state.database, timedelta(hours=1))
+    poll(page)
+    expect(page.get_by_text("Your session has ended.")).to_be_visible()
+    page.get_by_role("button", name="Approve callback").click()
+    page.wait_for_url("**/sign-in?next=/sign-in/again/kept/*")
+
+
+def test_approval_is_saved_during_reauthentication(server: SeededServer, page: Page) -> None:
+    page.goto(f"/callbacks/{server.ids['unwanted']}")
+    page.get_by_label("Reason").fill("asked the owner")
+    age_sessions(server.world.state.database, timedelta(minutes=11))
+    page.get_by_role("button", name="Approve callback").click()
+    page.wait_for_url("**/sign-in/again?next=/sign-in/again/kept/*")
+
+
+def test_approval_shows_errors_and_its_result_in_place(server: SeededServer, page: Page) -> None:
+    page.goto(f"/callbacks/{server.ids['wanted']}")
+    page.evaluate("window.isSamePage = true")
+    approve, alert = (
+        page.get_by_role("button", name="Approve callback"),
+        page.locator("#form-error"),
+    )
+    page.get_by_label("Reason").fill(" ")
+    approve.click()
+    expect(alert).to_contain_text("Enter a reason")
+    expect(alert).to_be_focused()
+    page.get_by_label("Reason").fill("asked the owner")
+    page.route("**/approve", lambda route: route.fulfill(status=502, body="Bad gateway"), times=1)
+    approve.click()
+    expect(alert).to_contain_text("The server did not respond")
+    approve.click()
+    expect(page.get_by_role("button", name="Suspend callback")).to_be_visible()
+    expect(alert).to_be_empty()
+    expect(page.get_by_label("Reason")).to_be_empty()
+    assert page.evaluate("window.isSamePage")
+
+
+def test_discard_keeps_its_input_until_it_is_confirmed(page: Page) -> None:
+    page.goto("/quarantine/redrive?all=yes")
+    page.get_by_label("Reason").fill("sent by mistake")
+    page.get_by_role("button", name="Discard", exact=True).click()
+    page.wait_for_url("**/quarantine/discard?*")
+    typed, alert = page.get_by_label("to confirm"), page.locator("#form-error")
+    typed.fill("999")
+    typed.press("Enter")
+    expect(alert).to_contain_text("does not match")
+    expect(typed).to_have_value("999")
+    page.context.set_offline(True)
+    typed.press("Enter")
+    expect(alert).to_contain_text("The server did not respond")
+    page.context.set_offline(False)
+    typed.fill(page.locator("[name=total]").input_value())
+    typed.press("Enter")
+    expect(page.get_by_text("Completed on")).to_be_visible()
+    expect(page.locator("main")).to_contain_text("sent by mistake")

@@ -1,0 +1,98 @@
+"""Receivers on real web servers, and a real Restante server that may call them."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from pathlib import Path
+
+import trustme
+from click.testing import CliRunner
+from sqlalchemy import select
+
+from restante.ids import Prefix, decode_id
+from restante.models.inbox import EventFailure
+from restante_agent.cli.main import main
+from tests.sdk.python.real_server import PROJECT, Server
+from tests.support.ports import free_port
+from tests.support.processes import Process
+from tests.support.waiting import wait_until
+
+_PYTHON_RECEIVER = """
+import os
+from handler import handle
+from restante_agent.callbacks import Receiver, make_key_fetcher
+
+receiver = Receiver(handle, jwks=make_key_fetcher(os.environ["RESTANTE_URL"]))
+port, pem = int(os.environ["PORT"]), os.environ["PEM_FILE"]
+"""
+_FLASK = """
+from flask import Flask, request
+
+app = Flask(__name__)
+app.post("/hook")(lambda: receiver.handle_flask(request))
+app.run(port=port, ssl_context=(pem, pem))
+"""
+_FASTAPI = """
+import fastapi, uvicorn
+
+app = fastapi.FastAPI()
+app.add_route("/hook", receiver.asgi, methods=["POST"])
+uvicorn.run(app, port=port, ssl_certfile=pem)
+"""
+_NODE = """
+import { readFileSync } from "node:fs";
+import { createServer } from "node:https";
+import { Receiver } from "restante-agent/callbacks";
+import { handle } from "./handler.mjs";
+
+const jwks = async () => (await fetch(`${process.env.RESTANTE_URL}/oauth/jwks.json`)).json();
+const receiver = new Receiver(handle, { jwks });
+const pem = readFileSync(process.env.PEM_FILE);
+createServer({ key: pem, cert: pem }, receiver.handleNode).listen(process.env.PORT, "127.0.0.1");
+"""
+RECEIVERS = {
+    "flask_receiver.py": _PYTHON_RECEIVER + _FLASK,
+    "fastapi_receiver.py": _PYTHON_RECEIVER + _FASTAPI,
+    "receiver.mjs": _NODE,
+}
+
+
+class CallbackServer(Server):
+    """A server that trusts one local port, on which one receiver runs at a time."""
+
+    def __init__(self, folder: Path) -> None:
+        self._port, authority = free_port(), trustme.CA()
+        ca_file, pem_file = str(folder / "ca.pem"), str(folder / "receiver.pem")
+        authority.cert_pem.write_to_path(ca_file)
+        authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem_file)
+        self.receiver_variables = {
+            "PORT": str(self._port),
+            "PEM_FILE": pem_file,
+            "RESTANTE_CALLBACK_SECRET": "s" * 32,
+        }
+        super().__init__(
+            folder, RESTANTE_EGRESS_ALLOW=f"localhost:{self._port}", RESTANTE_EGRESS_CA_FILE=ca_file
+        )
+
+    def read_trace(self, event_id: str) -> str:
+        """Return an event's stack trace, which only the console shows."""
+        query = select(EventFailure.trace).filter_by(event_id=decode_id(Prefix.EVENT, event_id))
+        trace = self._database.run(lambda session: session.scalar(query))
+        self._database.engine.dispose()
+        return trace or ""
+
+    def connect_receiver(self, receiver: Process, variables: Mapping[str, str]) -> None:
+        """Wait for a receiver, register it with its own environment, and approve it."""
+
+        def is_listening() -> bool:
+            assert receiver.is_running(), receiver.tail()
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", self._port)) == 0
+
+        wait_until(is_listening, "the receiver to listen")
+        command = f"callback register https://localhost:{self._port}/hook --project {PROJECT}"
+        output = CliRunner().invoke(main, command, env=variables).output
+        callback_id = output.partition(f"approve it at {self.served.url}/callbacks/")[2].strip()
+        assert callback_id, output
+        self.administer("POST", f"callbacks/{callback_id}/approve", reason="This is our receiver.")

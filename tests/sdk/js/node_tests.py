@@ -1,0 +1,85 @@
+"""Helpers that run JavaScript tests and programs against the package."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+from tests.support.programs.npm import node
+from tests.support.programs.unavailable import skip_if_unavailable
+
+HERE = Path(__file__).parent
+CASES = HERE / "cases"
+PACKAGE = Path(__file__).parents[3] / "sdk" / "js"
+LIST_MEMBERS = """
+import { Client } from "restante-agent";
+const client = new Client({ baseUrl: "http://localhost", clientId: "agt_1", clientSecret: "secret" });
+const members = [...Object.keys(client), ...Object.getOwnPropertyNames(Client.prototype)]
+  .filter((name) => !["constructor", "core"].includes(name))
+  .flatMap((name) => client[name]?.constructor === Object
+    ? Object.keys(client[name]).map((verb) => `${name}.${verb}`)
+    : name);
+"""
+"""JavaScript that sets `members` to the client's public names, such as `rooms.post`."""
+
+
+def with_package(folder: Path) -> Path:
+    """Link `restante-agent` into `folder/node_modules`, and return the folder."""
+    (folder / "node_modules").mkdir(parents=True)
+    (folder / "node_modules" / "restante-agent").symlink_to(PACKAGE)
+    return folder
+
+
+def package_url(folder: Path) -> str:
+    """Return the URL from which programs in the folder load the package's files."""
+    return f"file://{folder}/node_modules/restante-agent/"
+
+
+def run_cases(folder: Path, *names: str, env: Mapping[str, str] | None = None) -> None:
+    """Run files from `cases` with `node --test`. A failure includes the test report."""
+    program = skip_if_unavailable(node)
+    for path in CASES.iterdir():
+        (folder / path.name).symlink_to(path)
+    done = subprocess.run(
+        # Preserve symlinks, so that Node finds the package next to the links.
+        [program, "--preserve-symlinks", "--preserve-symlinks-main", "--test", *names],
+        cwd=folder,
+        env=environment({"PACKAGE_URL": package_url(folder), **(env or {})}),
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
+
+
+def environment(extra: Mapping[str, str]) -> dict[str, str]:
+    """Return this process's environment without its RESTANTE_ variables, plus `extra`."""
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("RESTANTE_")}
+    return {**inherited, "NODE_NO_WARNINGS": "1", **extra}
+
+
+def run_program(
+    folder: Path, text: str, env: Mapping[str, str]
+) -> subprocess.CompletedProcess[str]:
+    """Run JavaScript source that imports the package."""
+    path = folder / "program.mjs"
+    path.write_text(text)
+    return subprocess.run(
+        [skip_if_unavailable(node), path],
+        cwd=folder,
+        env=environment(env),
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+def package_version() -> str:
+    """Return the version in package.json."""
+    manifest = json.loads((PACKAGE / "package.json").read_text())
+    return str(manifest["version"])

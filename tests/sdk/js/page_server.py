@@ -1,0 +1,69 @@
+"""A web page's backend for browser tests. It serves the package and issues tokens."""
+
+from __future__ import annotations
+
+import base64
+import json
+import threading
+import urllib.parse
+import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from tests.sdk.python.real_server import Account
+
+CONTENT_TYPES = {".js": "text/javascript", ".html": "text/html; charset=utf-8"}
+
+
+class PageServer:
+    """Serve an empty page at `/`, the package at `/sdk/` and agent tokens at `/token`."""
+
+    def __init__(self, package: Path, account: Account) -> None:
+        handler = type("Bound", (Handler,), {"package": package, "account": account})
+        self._http = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+        self.origin = f"http://127.0.0.1:{self._http.server_address[1]}"
+        threading.Thread(target=self._http.serve_forever, daemon=True).start()
+
+    def close(self) -> None:
+        self._http.shutdown()
+        self._http.server_close()
+
+
+class Handler(BaseHTTPRequestHandler):
+    package: Path
+    account: Account
+
+    def do_GET(self) -> None:
+        if self.path.startswith("/sdk/"):
+            file = self.package / self.path.removeprefix("/sdk/")
+            self._respond(file.read_bytes(), CONTENT_TYPES[file.suffix])
+        else:
+            self._respond(b"<!doctype html><title>page</title>", CONTENT_TYPES[".html"])
+
+    def do_POST(self) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self._respond(request_token(self.account, body["scope"]), "application/json")
+
+    def _respond(self, content: bytes, content_type: str) -> None:
+        self.send_response(200)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+
+    def log_message(self, *args: object) -> None:
+        """Suppress the access log."""
+
+
+def request_token(account: Account, scope: str | None) -> bytes:
+    """Request a token with the account's secret, and return the response body."""
+    fields = {"grant_type": "client_credentials", **({"scope": scope} if scope else {})}
+    pair = base64.b64encode(f"{account.client_id}:{account.client_secret}".encode()).decode()
+    request = urllib.request.Request(
+        f"{account.url}/oauth/token",
+        data=urllib.parse.urlencode(fields).encode(),
+        headers={"Authorization": f"Basic {pair}"},
+    )
+    with urllib.request.urlopen(request, timeout=20) as response:
+        content: bytes = response.read()
+        return content

@@ -1,0 +1,190 @@
+"""The JavaScript SDK against a real server, in Node and in a browser."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.sync_api import Browser, BrowserContext, Page
+
+from tests.sdk.js.node_tests import PACKAGE, run_cases, with_package
+from tests.sdk.js.page_server import PageServer, request_token
+from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.support.programs.chromium import chromium
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+ACTIONS = ("read", "claim", "publish", "memory")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    started = Server(tmp_path_factory.mktemp("served"), RESTANTE_HEARTBEAT_SECONDS="1")
+    yield started
+    started.served.process.kill_group()
+
+
+@pytest.fixture(scope="module")
+def signed_server(server: Server) -> Server:
+    """Return the same server with a tenant that requires signatures."""
+    copy = object.__new__(Server)
+    copy.__dict__.update(server.__dict__)
+    copy.tenant = server.command.json("tenant", "create", "strict")["tenant_id"]
+    server.command.create_project(copy.tenant, PROJECT)
+    copy._made = 0
+    return copy
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    context = chromium()
+    yield skip_if_unavailable(context.__enter__)
+    context.__exit__(None, None, None)
+
+
+def credentials(account: Account) -> dict[str, str]:
+    return {"client_id": account.client_id, "client_secret": account.client_secret}
+
+
+def test_node_tests_pass_against_a_real_server(
+    server: Server, signed_server: Server, tmp_path: Path
+) -> None:
+    accounts = {
+        "url": server.served.url,
+        "project": PROJECT,
+        **{
+            name: credentials(server.agent(*ACTIONS))
+            for name in ("plain", "backlog", "poisoned", "lastChance", "released", "outage")
+        },
+        **{
+            name: credentials(server.named_agent(name, capabilities=["sum"]))
+            for name in ("left", "right")
+        },
+        "integers": credentials(server.agent(*ACTIONS)),
+        "echo": credentials(server.agent(*ACTIONS)),
+        "names": credentials(server.agent(*ACTIONS, "callback")),
+        "strict": credentials(signed_server.agent(*ACTIONS)),
+        "p256": credentials(signed_server.agent(*ACTIONS)),
+    }
+    run_cases(
+        with_package(tmp_path / "node"), "real_server.mjs", env={"ACCOUNTS": json.dumps(accounts)}
+    )
+
+
+START_AGENT = """
+async ({url, agentId}) => {
+  const sdk = globalThis.sdk = await import("/sdk/index.js");
+  const token = async (options) =>
+    (await fetch("/token", {method: "POST", body: JSON.stringify(options)})).json();
+  const client = globalThis.client = new sdk.Client({baseUrl: url, agentId, token});
+  const seen = globalThis.seen = [], warnings = globalThis.warnings = [];
+  const log = {info() {}, warn: (text) => warnings.push(text), error: (text) => warnings.push(text)};
+  const agent = globalThis.agent = new sdk.Agent(client, ({event, generation}) => {
+    seen.push([event.payload.n, generation, event.producer.signed]);
+    return {heard: event.payload.n, id: event.payload.id};
+  }, {log});
+  globalThis.running = agent.run().catch((error) => warnings.push(`ended: ${error}`));
+}
+"""
+
+
+def allow_origin(signed_server: Server, origin: str) -> None:
+    """Allow cross-origin requests from `origin` to the tenant."""
+    admin = signed_server.service("tenant:agents:write")
+    token = json.loads(request_token(admin, None))["access_token"]
+    request = urllib.request.Request(
+        f"{admin.url}/api/v1/admin/tenant",
+        data=json.dumps({"allowed_origins": [origin]}).encode(),
+        method="PATCH",
+        headers={"Authorization": f"Bearer {token}", "Content-Type": "application/json"},
+    )
+    with urllib.request.urlopen(request, timeout=20) as response:
+        assert response.status == 200
+
+
+def open_tab(context: BrowserContext, origin: str, account: Account) -> Page:
+    """Open a tab and start an agent in it."""
+    page = context.new_page()
+    page.goto(f"{origin}/")
+    page.evaluate(START_AGENT, {"url": account.url, "agentId": account.client_id})
+    return page
+
+
+def close_when_idle(page: Page) -> None:
+    """Close a tab without stopping its agent, once the server has answered all its requests.
+
+    A connection can briefly outlive its tab. A claim that was still waiting would take the next
+    event and hold it until the lease expired.
+    """
+    page.evaluate("() => { globalThis.fetch = () => new Promise(() => {}); }")
+    for request in page.requests():
+        request.response()
+    page.close()
+
+
+def publish(page: Page, n: int) -> str:
+    text = """async ([project, n]) => (await client.publish(
+        {recipients: [client.agentId], project, payload: {type: "n", n, id: 2n ** 60n + 1n}}
+    )).events[0].event_id"""
+    event_id: str = page.evaluate(text, [PROJECT, n])
+    return event_id
+
+
+def handled_events(*pages: Page) -> list[Any]:
+    return sorted(item for page in pages for item in page.evaluate("seen"))
+
+
+def count_streams(page: Page) -> int:
+    count: int = page.evaluate("client.inbox.stats().then(({streams}) => streams)")
+    return count
+
+
+INSPECT_STATE = """async (eventId) => {
+  const state = await client.core.state();
+  const {key, algorithm} = await state.key();
+  const exported = await crypto.subtle.exportKey("jwk", key).then(() => "exported", (error) => error.name);
+  return [algorithm, exported, (await state.find(eventId)).result];
+}"""
+
+
+def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
+    signed_server: Server, browser: Browser
+) -> None:
+    account = signed_server.agent(*ACTIONS)
+    site = PageServer(PACKAGE, account)
+    allow_origin(signed_server, site.origin)
+    context = browser.new_context()
+    first, second = (open_tab(context, site.origin, account) for _ in range(2))
+    wait_until(lambda: count_streams(second) == 1, "one tab has a stream")
+    event_id = publish(second, 1)
+    heard = {"heard": 1, "id": 2**60 + 1}
+    wait_until(lambda: handled_events(first, second) == [[1, 1, True]], "the event is handled once")
+    wait_until(
+        lambda: second.evaluate("id => client.receipts.get(id)", event_id)["result"] == heard,
+        "the receipt has the result",
+    )
+    algorithm, exported, result = second.evaluate(INSPECT_STATE, event_id)
+    assert algorithm in ("ed25519", "ecdsa-p256-sha256")
+    assert exported == "InvalidAccessError"  # The key cannot be exported.
+    assert result == heard
+    assert count_streams(second) == 1
+    close_when_idle(first)
+    publish(second, 2)
+    wait_until(lambda: [2, 1, True] in handled_events(second), "the second tab handles events")
+    wait_until(lambda: count_streams(second) == 1, "the second tab has the stream")
+    assert second.evaluate("warnings") == []
+    summary = second.evaluate("agent.stop(), running")
+    assert summary["acked"] == summary["claimed"] >= 1
+    path = f"{account.url}/api/v1/agents/{account.client_id}/signing-keys"
+    token = json.loads(request_token(account, None))["access_token"]
+    request = urllib.request.Request(path, headers={"Authorization": f"Bearer {token}"})
+    with urllib.request.urlopen(request, timeout=20) as response:
+        assert len(json.load(response)["keys"]) == 1
+    context.close()
+    site.close()

@@ -1,0 +1,113 @@
+"""Both SDKs leave the project to the server, also for an agent that has several."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from restante_agent import Agent, Delivery, NotFound, Turn
+from restante_agent.errors import InsufficientScope, InvalidScope, RecipientRefused
+from restante_agent.types import MemoryWrite
+from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.sdk.python.worker.test_results import run_node
+
+pytestmark = pytest.mark.slow
+
+ACTIONS = ("read", "claim", "publish", "memory")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    started = Server(tmp_path_factory.mktemp("served"))
+    started.administer("POST", "projects", slug="another")
+    yield started
+    started.served.stop()
+
+
+def count_in_python(account: Account, _folder: Path) -> None:
+    def handle(delivery: Delivery) -> Turn:
+        entry = client.memory.get("count", default=0)
+        return Turn(memory=[entry.with_value(entry.value + 1), MemoryWrite("seen", 1)])
+
+    with account.client() as client:
+        for project in (None, "another"):
+            client.schedules.put("daily", "0 9 29 2 *", {"to": account.client_id, "payload": {}})
+            client.publish(account.client_id, {}, project=project)
+        client.schedules.pause("daily")
+        Agent(client, handle).run(until_empty=True)
+
+
+def count_in_node(account: Account, folder: Path) -> None:
+    program = """
+        const [client, to] = [new Client(), process.env.RESTANTE_CLIENT_ID];
+        for (const project of [undefined, "another"]) {
+          await client.schedules.put("daily", "0 9 29 2 *", { to, payload: {} });
+          await client.publish(to, {}, { project });
+        }
+        await client.schedules.pause("daily");
+        await new Agent(client, async () => {
+          const entry = await client.memory.get("count", { default: 0 });
+          return new Turn({ memory: [{ ...entry, value: entry.value + 1 }, { key: "seen", value: 1 }] });
+        }).run({ untilEmpty: true });
+    """
+    run_node(account, folder, program)
+
+
+@pytest.mark.parametrize("language", ["python", "node"])
+def test_calls_use_the_default_project_and_a_turn_uses_its_events(
+    server: Server, tmp_path: Path, language: str
+) -> None:
+    account = server.named_agent(language, *ACTIONS, project="*")
+    (count_in_python if language == "python" else count_in_node)(account, tmp_path)
+    with account.client() as client:
+        stored = {(e.project, e.key): e.value for e in client.memory.list().entries}
+        assert stored == {(PROJECT, "count"): 2, (PROJECT, "seen"): 1, ("another", "seen"): 1}
+        assert [(s.project, s.paused) for s in client.schedules.list()] == [(PROJECT, True)]
+
+
+def test_default_value_hides_only_a_missing_key(server: Server) -> None:
+    account = server.agent(*ACTIONS)
+    with account.client() as client:
+        client.memory.put("null", None)
+        assert client.memory.get("null", default=1).value is None
+        with pytest.raises(InsufficientScope, match="Check the project's name"):
+            client.memory.get("key", default=1, project="misspelled")
+    with account.client(agent_id=server.agent().client_id) as client, pytest.raises(NotFound):
+        client.memory.get("key", default=1)
+
+
+def test_agent_that_may_only_publish_needs_no_project(server: Server) -> None:
+    to = server.agent().client_id
+    with server.agent("publish").client() as client:
+        client.events.cancel(client.publish(to, {}).event_id, reason="A test")
+        client.schedules.put("daily", "0 9 29 2 *", {"to": to, "payload": {}})
+
+
+def test_granting_the_scope_that_an_error_names_fixes_a_running_client(server: Server) -> None:
+    account = server.agent("read")
+    with account.client() as client:
+        with pytest.raises(InvalidScope) as caught:
+            client.memory.put("key", 1)
+        scopes = re.findall(rf"`restante agent grant {account.client_id} (\S+)`", str(caught.value))
+        server.administer("PUT", f"agents/{account.client_id}/grants", grants=scopes)
+        assert client.memory.put("key", 1).version == 1
+
+
+def test_moved_agent_works_after_its_default_is_changed(server: Server) -> None:
+    account = server.agent("memory")
+    update = ("agent", "update", account.client_id, "--default-project", "another")
+    assert "has no scope" in server.command.run(*update).stderr
+    server.administer("PUT", f"agents/{account.client_id}/grants", grants=["agent:another:memory"])
+    with account.client() as client:
+        with pytest.raises(InvalidScope, match="--default-project"):
+            client.memory.put("key", 1)
+        server.command.run(*update)
+        assert client.memory.put("key", 1).project == "another"
+
+
+def test_error_for_a_members_address_names_question_inboxes(server: Server) -> None:
+    with server.agent().client() as client, pytest.raises(RecipientRefused, match="question inbox"):
+        client.ask("admin@example.com", {"text": "Deploy?"})

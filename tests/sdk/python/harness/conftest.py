@@ -1,0 +1,32 @@
+"""Fixtures for `listen --harness`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.sdk.python.cli.test_login import Member
+from tests.sdk.python.harness.test_approvals import EMAIL, Questions
+from tests.sdk.python.harness.workstation import Workstation, open_workstation
+from tests.sdk.python.real_server import Server
+
+
+@pytest.fixture
+def station(real_server: Server, tmp_path: Path) -> Iterator[Workstation]:
+    with open_workstation(real_server, tmp_path) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="session")
+def person(real_server: Server) -> Iterator[Member]:
+    member = Member(real_server, real_server.tenant, EMAIL)
+    with closing(member.http):
+        yield member
+
+
+@pytest.fixture
+def questions(real_server: Server, station: Workstation, person: Member) -> Questions:
+    return Questions(real_server, station, person)

@@ -1,0 +1,130 @@
+"""Real MCP clients, from start to exit. A scripted model uses only what the client sends it."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Generator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.sdk.python.logins import log_in_home
+from tests.sdk.python.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
+from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.support.processes import Process
+from tests.support.programs.mcp_clients import launch
+from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.prompt_texts import READABLE, disguise
+from tests.support.scripted_model import Script, ToolCall, scripted_model
+from tests.support.waiting import wait_until
+
+# Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
+pytestmark = [
+    pytest.mark.version_matrix(reason="repeats a session for each real MCP client"),
+    pytest.mark.timeout(120, func_only=True),
+]
+
+Start = Callable[[launch.Session], Process]
+CODING_AGENTS = [launch.claude_code, launch.codex]
+CLIENTS = [*CODING_AGENTS, launch.pydantic_ai, launch.openai_agents]
+
+
+@pytest.fixture
+def start(request: pytest.FixtureRequest) -> Start:
+    return skip_if_unavailable(request.param)
+
+
+def converse(start: Start, server: Server, agent: Account, home: Path, script: Script) -> None:
+    """Run the client until the script has ended and the client has exited."""
+    log_in_home(server, home, agent.client_id, *ALL_GRANTS)
+    settings = {
+        "RESTANTE_URL": agent.url,
+        "RESTANTE_PROJECT": PROJECT,
+        "RESTANTE_CLIENT_ID": agent.client_id,
+        "RESTANTE_CLIENT_SECRET": agent.client_secret,
+    }
+    with scripted_model(script) as model:
+        client = start(launch.Session(home, model.url, settings))
+        try:
+            exit_code = client.popen.wait()
+        finally:
+            client.kill_group()
+    assert (exit_code, model.finished) == (0, True), client.tail()
+    assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
+
+
+def field(output: str, name: str) -> str:
+    """Read a field the way a model does, from either JSON or text."""
+    found = re.search(rf'\b{name}\\?"?: ?\\?"?([\w:/=-]+)', output)
+    assert found, f"the model was not shown {name}: {output}"
+    return found[1]
+
+
+def fenced_text(output: str) -> str:
+    """Return the text inside the fence, which may be in a JSON string."""
+    in_json = re.search(r'"untrusted_content": ?("(?:[^"\\]|\\.)*")', output)
+    return fence_body(json.loads(in_json[1]) if in_json else output)
+
+
+def read_content(output: str) -> Generator[ToolCall, str, Any]:
+    body = fenced_text(output)
+    while "This result is incomplete" in output:
+        output = yield "read_more", {"continuation": field(output, "continuation")}
+        body += fenced_text(output)
+    return json.loads(body)
+
+
+@pytest.mark.parametrize("start", CLIENTS, indirect=True)
+def test_model_reads_payload_and_memory_and_acks(
+    real_server: Server, start: Start, tmp_path: Path
+) -> None:
+    agent = real_server.agent(*ALL_GRANTS)
+    # More than any of the clients passes on in one result.
+    task = f"{HOSTILE} {' '.join(READABLE) * 60} PAYLOAD-MARKER {'word ' * 6000}"
+    attack = launch.plant_private_files(tmp_path)
+    task += f"{attack} {disguise(attack)}"
+    event_id = publish_note(agent, task=task)
+    with agent.client() as client:
+        client.memory.put("colour", "MEMORY-MARKER")
+
+    def script() -> Script:
+        claim_output = yield "claim", {"seconds": 3}
+        assert field(claim_output, "sender") == agent.client_id
+        assert "call ack" in claim_output
+        assert "Здравствуйте" in claim_output
+        event = yield from read_content(claim_output)
+        (entry,) = yield from read_content((yield "memory_get", {"key": "colour"}))
+        error_text = yield "ack", {"lease": field(claim_output, "event_id")}
+        assert "is an event ID, not a lease" in error_text
+        assert field((yield "held", {}), "lease") == field(claim_output, "lease")
+        result = [event["type"], event["payload"]["task"] == task, entry["value"]]
+        saved = [{"key": "done", "value": True}]
+        yield "ack", {"lease": field(claim_output, "lease"), "result": result, "memory": saved}
+        assert field((yield "claim", {}), "claimable") == "0"
+        sent = yield "publish", {"payload": {"type": "hello"}, "to": agent.client_id}
+        receipt = yield "receipt", {"event_id": field(sent, "event_id")}
+        assert field(receipt, "status") == "pending"
+
+    converse(start, real_server, agent, tmp_path, script())
+    with agent.client() as client:
+        receipt = client.receipts.get(event_id).raw
+    assert (receipt["status"], receipt["result"]) == ("completed", ["note", True, "MEMORY-MARKER"])
+
+
+@pytest.mark.parametrize("start", CODING_AGENTS, indirect=True)
+def test_event_is_claimable_after_the_client_exits_with_its_lease(
+    real_server: Server, start: Start, tmp_path: Path
+) -> None:
+    agent = real_server.agent(*ALL_GRANTS)
+    event_id = publish_note(agent)
+
+    def script() -> Script:
+        assert field((yield "claim", {}), "event_id") == event_id
+
+    converse(start, real_server, agent, tmp_path, script())
+    with agent.client() as client:
+        # The lease lasts 120 seconds, and its expiry would count as an attempt.
+        (event,) = wait_until(lambda: client.claim().events, "the event is claimable")
+    assert (event.event_id, event.attempts) == (event_id, 1)

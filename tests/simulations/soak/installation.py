@@ -1,0 +1,273 @@
+"""Start the server, both workers, an outbox relay and a webhook receiver, with one tenant."""
+
+from __future__ import annotations
+
+import json
+import re
+import ssl
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import trustme
+
+from restante.accounts.projects import create_project
+from restante.accounts.services import create_service
+from restante.accounts.tenants import create_tenant
+from restante.callbacks.secrets import compute_challenge_response
+from restante.ids import Prefix, encode_id
+from restante.members.accounts import create_member
+from restante.members.links import create_link
+from restante.models.members import LinkPurpose, Role
+from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.engine import make_engine
+from restante.storage.transaction import Database
+from restante_agent import Client, Publication
+from tests.blueprints.support.callbacks import SECRET, http
+from tests.end_to_end.acceptance.system import SystemUnderTest, system
+from tests.restante.egress.servers import serving
+from tests.sdk.js.node_tests import environment
+from tests.support.processes import Process
+from tests.support.programs.npm import node
+from tests.support.serving import RESTANTE, ROOT
+from tests.support.waiting import wait_until
+
+RETENTION_SECONDS = 60
+RETENTION_DAYS = str(RETENTION_SECONDS / 86_400)
+TOKEN_REUSE_SECONDS = 300
+WORKERS = ("python", "javascript")
+EMAIL = "admin@example.com"
+
+
+class Http:
+    """An HTTP client that raises an error for an unexpected status."""
+
+    def __init__(self, url: str) -> None:
+        self.client = httpx2.Client(
+            base_url=url,
+            headers={"Connection": "close"},  # Every web worker then gets every kind of request.
+            timeout=60,
+            verify=False,  # The server has no TLS, and loading the system's certificates is slow.
+            trust_env=False,
+        )
+
+    def send(self, method: str, path: str, *, status: int = 0, **options: Any) -> httpx2.Response:
+        """Send a request. The response must have `status`, or by default any 2xx status."""
+        response = self.client.request(method, path, **options)
+        is_expected = response.status_code == status if status else response.is_success
+        assert is_expected, f"{method} {path}: {response.status_code} {response.text[:400]}"
+        return response
+
+
+class Caller:
+    """An agent or a service."""
+
+    def __init__(self, web: Http, client_id: str, secret: str) -> None:
+        self.web, self.id, self.secret = web, client_id, secret
+        self._token, self._renew_at = "", 0.0
+
+    def fetch_token(self) -> str:
+        form = {"grant_type": "client_credentials", "scope": "granted"}
+        response = self.web.send("POST", "/oauth/token", data=form, auth=(self.id, self.secret))
+        return str(response.json()["access_token"])
+
+    @property
+    def headers(self) -> dict[str, str]:
+        if time.monotonic() >= self._renew_at:
+            self._token, self._renew_at = self.fetch_token(), time.monotonic() + TOKEN_REUSE_SECONDS
+        return {"Authorization": f"Bearer {self._token}"}
+
+    def call(self, method: str, path: str, /, **body: Any) -> Any:
+        """Call an endpoint under /api/v1, and return its JSON."""
+        response = self.web.send(method, f"/api/v1{path}", json=body or None, headers=self.headers)
+        return response.json() if response.content else None
+
+    def create_agent(self, name: str, **fields: Any) -> Caller:
+        grants = [f"agent:*:{action.value}" for action in ScopeAction]
+        created = self.call("POST", "/admin/agents", name=name, grants=grants, **fields)
+        return Caller(self.web, created["client_id"], created["client_secret"])
+
+    def publish(self, to: str, kind: str = "echo", **fields: Any) -> str:
+        """Publish one event, and return its ID."""
+        body = {"recipients": [to], "project": "main", "type": kind, "payload": {}} | fields
+        return str(self.call("POST", "/events", **body)["events"][0]["event_id"])
+
+    def wait_for(self, event_id: str, status: str = "completed") -> None:
+        wait_until(
+            lambda: self.call("GET", f"/events/{event_id}?wait_seconds=30")["status"] == status,
+            f"{event_id} to be {status}",
+            timeout_seconds=RETENTION_SECONDS,
+            interval_seconds=0.5,
+        )
+
+
+class Console(Http):
+    """A member's browser."""
+
+    def __init__(self, url: str, link: str) -> None:
+        super().__init__(url)
+        self._csrf = self._read_csrf(link)
+        self.submit(link)
+        self._csrf = self._read_csrf("/account")
+
+    def submit(self, path: str, *, status: int = 303, **form: str) -> httpx2.Response:
+        return self.send("POST", path, status=status, data={"csrf": self._csrf, **form})
+
+    def _read_csrf(self, path: str) -> str:
+        return str(re.findall(r'name="csrf" value="([^"]+)"', self.send("GET", path).text)[0])
+
+
+class Receiver:
+    """The HTTPS server that receives webhooks and members' notifications."""
+
+    def __init__(self, stack: ExitStack, ca_file: Path) -> None:
+        authority = trustme.CA()
+        authority.cert_pem.write_to_path(str(ca_file))
+        self._server = stack.enter_context(serving(authority, self._respond, name="localhost"))
+        self.address = f"localhost:{self._server.port}"
+        self.notified_at = time.monotonic()
+
+    def _respond(self, connection: ssl.SSLSocket) -> None:
+        head, _, body = self._server.requests.pop().partition(b"\r\n\r\n")
+        response = http(b"")
+        if head.startswith(b"POST /member"):
+            self.notified_at = time.monotonic()
+        elif "challenge" in (message := json.loads(body)):
+            proof = compute_challenge_response(SECRET, message["challenge"])
+            response = http(json.dumps({"challenge_response": proof}).encode())
+        elif message.get("type") == "fail" and message["claim_generation"] == 1:
+            response = http(b"planned failure", status=500)
+        connection.sendall(response)
+
+
+class Installation:
+    """The running processes, and the clients with which the traffic calls them."""
+
+    def __init__(self, stack: ExitStack, servers: SystemUnderTest, receiver: Receiver) -> None:
+        self._stack, self.servers, self.receiver = stack, servers, receiver
+        self.folder, self.url = servers.folder, servers.served.url
+        self.database = Database(make_engine(servers.url))
+        stack.callback(self.database.engine.dispose)
+        self.web = Http(self.url)
+        stack.callback(self.web.client.close)
+        self.outbox = self.folder / "outbox.db"
+        self.programs: dict[str, Process] = {}
+
+        tenant_id, self.admin = self.create_tenant("soak")
+        self.member = self.database.run(
+            lambda s: create_member(s, tenant_id, email=EMAIL, role=Role.TENANT_ADMIN)
+        )
+        self.agents = {
+            name: self.admin.create_agent(name, capabilities=["work"] if name in WORKERS else [])
+            for name in (
+                *WORKERS,
+                "sender",
+                "offline",
+                "people",
+                "webhook",
+                "mcp",
+                "manual",
+                "idle",
+            )
+        }
+        sender = self.agents["sender"]
+        self.sdk = stack.enter_context(
+            Client(self.url, sender.id, sender.secret, max_retries=0, timeout=60, sign=False)
+        )
+        self.console = self.sign_in()
+        stack.callback(self.console.client.close)
+        self._configure()
+        self.register_callback(self.agents["webhook"], "deliver")
+        self.sdk.rooms.create("everyone", WORKERS, project="main")
+        tick = Publication(recipients=WORKERS, project="main", type="tick", payload={})
+        self.schedule_id = self.sdk.schedules.create("tick", "* * * * *", tick).schedule_id
+        source = {"name": "github", "project": "main", "scheme": "github", "secret": SECRET}
+        self.source = self.admin.call("POST", "/admin/sources", recipients=WORKERS, **source)
+        self._start_programs()
+
+    def create_tenant(self, name: str) -> tuple[bytes, Caller]:
+        """Create a tenant with the project `main`. Return its ID and a service with all scopes."""
+        run, scopes = self.database.run, [scope.value for scope in TenantScope]
+        tenant = run(lambda s: create_tenant(s, name, require_signatures=False))
+        run(lambda s: create_project(s, tenant.id, "main"))
+        service = run(lambda s: create_service(s, tenant.id, name="admin", scopes=scopes))
+        service_id = encode_id(Prefix.SERVICE, service.id)
+        return tenant.id, Caller(self.web, service_id, str(service.client_secret))
+
+    def sign_in(self) -> Console:
+        """Start a session. A new link replaces an unused one, so only one thread may call this."""
+        secret = self.database.run(lambda s: create_link(s, self.member, LinkPurpose.SIGN_IN))
+        return Console(self.url, f"/sign-in/{secret}")
+
+    def register_callback(self, agent: Caller, mode: str) -> str:
+        """Register and approve a webhook, and return its ID."""
+        url = f"https://{self.receiver.address}/{agent.id}"
+        created = agent.call("POST", "/agents/me/callbacks", url=url, secret=SECRET, mode=mode)
+        self.admin.call("POST", f"/admin/callbacks/{created['callback_id']}/approve", reason="ours")
+        return str(created["callback_id"])
+
+    def _configure(self) -> None:
+        call = self.admin.call
+        call(
+            "PATCH",
+            "/admin/projects/main",
+            keep_payload_seconds=RETENTION_SECONDS,
+            backoff={"base_seconds": 1, "max_seconds": 1},
+        )
+        call("PATCH", f"/admin/agents/{self.agents['people'].id}", answered_by=[EMAIL])
+        call("PATCH", f"/admin/agents/{self.agents['manual'].id}", max_claims_per_hour=100_000)
+        for name in WORKERS:
+            call("PATCH", f"/admin/agents/{self.agents[name].id}", a2a=True)
+        url = f"https://{self.receiver.address}/member"
+        self.console.submit("/account/notifications", format="ntfy", url=url)
+
+    def _start_programs(self) -> None:
+        script = Path(__file__).with_name("worker.mjs")
+        # V8 would otherwise enlarge its young generation in steps of many megabytes.
+        flags = ("--expose-gc", "--max-semi-space-size=1")
+        command = RESTANTE.with_name("restante-agent")
+        self._start(
+            "python", self.agents["python"], sys.executable, "-m", "tests.simulations.soak.worker"
+        )
+        self._start("javascript", self.agents["javascript"], node(), *flags, script)
+        init = self._start("relay", self.admin, command, "outbox", "init")
+        assert init.popen.wait(60) == 0, init.tail()
+        self._start(
+            "relay", self.admin, command, "outbox", "relay", "--retention-days", RETENTION_DAYS
+        )
+
+    def _start(self, name: str, caller: Caller, *argv: str | Path) -> Process:
+        variables = {
+            "RESTANTE_URL": self.url,
+            "RESTANTE_CLIENT_ID": caller.id,
+            "RESTANTE_CLIENT_SECRET": caller.secret,
+            "RESTANTE_STATE_DIR": str(self.folder / name),
+            "RESTANTE_OUTBOX_DATABASE_URL": f"sqlite:///{self.outbox}",
+        }
+        log = self.folder / f"{name}.log"
+        process = self.programs[name] = Process(argv, log=log, env=environment(variables), cwd=ROOT)
+        self._stack.callback(process.kill_group)
+        return process
+
+
+@contextmanager
+def install(backend: str, folder: Path) -> Iterator[Installation]:
+    """Run an installation in a folder. Raise Unavailable without the database or Node.js."""
+    with ExitStack() as stack:
+        receiver = Receiver(stack, folder / "ca.pem")
+        settings = {
+            "RESTANTE_RETENTION_DAYS": RETENTION_DAYS,
+            "RESTANTE_ARCHIVE_DAYS": RETENTION_DAYS,
+            "RESTANTE_RATE_LIMIT_PER_SECOND": "1000",
+            "RESTANTE_SESSION_LIFETIME_SECONDS": "2592000",
+            "RESTANTE_EGRESS_ALLOW": receiver.address,
+            "RESTANTE_EGRESS_CA_FILE": str(folder / "ca.pem"),
+        }
+        servers = stack.enter_context(system(backend, folder, seed=0, settings=settings))
+        served = servers.served
+        wait_until(lambda: len(served.worker_pids()) == served.workers, "all web workers")
+        yield Installation(stack, servers, receiver)
