@@ -12,9 +12,9 @@ import orjson
 from bench.harness.clients import HTTPConnection
 from bench.harness.databases import Backend
 from bench.peers.base import Handler, WorkerQueue, Workspace
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
-from tests.support.serving import ROOT
 
 
 def start_bare_flask(workspace: Workspace, backend: Backend) -> WorkerQueue:

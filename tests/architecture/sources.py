@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
+
 SERVER = ("restante", "blueprints", "restante_server")
 IGNORED_FOLDERS = {".venv", ".git", "node_modules", "instance", "dist", "__pycache__", "vendor"}
 

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.sources import ROOT, calls, files, imports, name, names_used, tree
+from tests.architecture.sources import calls, files, imports, name, names_used, tree
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from restante.models import Model, metadata
-from tests.architecture.sources import ROOT, SERVER, files, name, tree
+from tests.architecture.sources import SERVER, files, name, tree
+from tests.support.paths import ROOT
 
 MODELS = {mapper.class_.__name__: mapper for mapper in Model.registry.mappers}
 WRITERS = {"insert", "update", "delete", "insert_many", "prune_by_id", "BulkInsert", "BulkDelete"}

@@ -8,7 +8,8 @@ from functools import cache
 
 import pytest
 
-from tests.architecture.sources import ROOT, SERVER, dotted, files, imports, name, tree
+from tests.architecture.sources import SERVER, dotted, files, imports, name, tree
+from tests.support.paths import ROOT
 
 EGRESS = "restante/egress/"
 # Modules, including their submodules, that can open connections or resolve names.

@@ -17,7 +17,8 @@ from bench.scale import (
     plan,
     tenant_shares,
 )
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
+from tests.support.paths import ROOT
 
 LOAD, COSTS, MACHINES = Load(), Costs(), Machines()
 

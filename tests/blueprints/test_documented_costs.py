@@ -20,8 +20,8 @@ from restante.storage.mysql.lost_commits import LostCommitDetector
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder
 from tests.blueprints.support.world import World, open_world
-from tests.docs.pages import ROOT
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.paths import ROOT
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.servers_only

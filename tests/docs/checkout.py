@@ -17,8 +17,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from restante_server.cli.demo import FIRST_EVENT
-from tests.docs.pages import ROOT, Block
+from tests.docs.pages import Block
 from tests.docs.transcripts import SERVED_AT, assert_alike, pattern
+from tests.support.paths import ROOT
 from tests.support.ports import free_port, is_listening
 from tests.support.processes import Process
 from tests.support.serving import RestanteProcess, copy_sqlite_template, environment

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 import click
 
 from restante_agent.cli import main as agent_cli
 from restante_server.cli import main as server_cli
+from tests.support.paths import ROOT
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/reference/cli.md"
+PAGE = ROOT / "docs/reference/cli.md"
 PROGRAMS = {
     "restante": (server_cli.main, server_cli.SECTIONS),
     "restante-agent": (agent_cli.main, agent_cli.SECTIONS),

@@ -9,8 +9,9 @@ import subprocess
 from dataclasses import replace
 from pathlib import Path
 
-from tests.docs.pages import ROOT, Block
+from tests.docs.pages import Block
 from tests.sdk.python.fake_responses import AGENT, SECRET
+from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from restante.lifecycle import FINAL_STATUSES, Status, Trigger
-from tests.docs.pages import ROOT
 from tests.restante.event_states import STATUS_CHANGES
+from tests.support.paths import ROOT
 
 IMAGE = ROOT / "docs/images/event-statuses.svg"
 STATUSES = sorted(Status, key=FINAL_STATUSES.__contains__)

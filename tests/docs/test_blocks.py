@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import PAGES, ROOT, Block, blocks, page_id
+from tests.docs.pages import PAGES, Block, blocks, page_id
+from tests.support.paths import ROOT
 
 
 def find_untested(page_blocks: list[Block]) -> list[Block]:

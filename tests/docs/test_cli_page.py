@@ -9,7 +9,7 @@ import click
 
 from tests.docs.cli_reference import PAGE, update_tables
 from tests.docs.command_words import PROGRAMS
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 
 def walk(name: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:

@@ -10,7 +10,8 @@ import pytest
 
 from restante_server.cli.demo import Demo, format_demo_banner
 from tests.docs.command_words import PROGRAMS, assert_parses, find_commands
-from tests.docs.pages import PAGES, ROOT, blocks
+from tests.docs.pages import PAGES, blocks
+from tests.support.paths import ROOT
 
 MADE = re.compile(r"restante (agent|service) create (?:--tenant (\S+) )?--name (\S+)")
 

@@ -15,7 +15,8 @@ import yaml
 
 from restante_server.config import PREFIX, Settings
 from tests.docs.command_words import assert_parses
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
+from tests.support.paths import ROOT
 from tests.support.programs import debian
 from tests.support.programs.unavailable import skip_if_unavailable
 

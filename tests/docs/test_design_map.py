@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 TEXT = (ROOT / "docs/explanation/design-map.md").read_text()
 

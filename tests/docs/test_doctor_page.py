@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 SOURCES = (
     "restante_server/cli/connection_check.py",

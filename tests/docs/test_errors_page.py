@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from blueprints.api_common.problems import PROBLEM_TYPES
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 
 def test_errors_page_lists_each_problem_type_once_with_its_status() -> None:

@@ -17,7 +17,8 @@ import pytest
 
 from tests.docs.checkout import Checkout, follow, serve_demo
 from tests.docs.frameworks import run_with_frameworks, use_cached_frameworks
-from tests.docs.pages import ROOT, Block, blocks
+from tests.docs.pages import Block, blocks
+from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model

@@ -9,10 +9,11 @@ import pytest
 
 from restante.storage.mysql.failover import REQUIRED_GRANT
 from restante.storage.url import check_database_url
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.simulations.chaos.faults import FAULTS_BY_BACKEND
 from tests.simulations.chaos.run import arguments
 from tests.support.databases.group import OF_TESTS, RECOVERY, member_options
+from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/how-to/run-a-mysql-cluster.md"
 CHAOS = ROOT / "docs/explanation/guarantees.md"

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.docs.checkout import follow, serve_production
-from tests.docs.pages import ROOT
 from tests.docs.programs import prepare_blocks
+from tests.support.paths import ROOT
 
 GUIDES = [
     "sdk/python/README.md",

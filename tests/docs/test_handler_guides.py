@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import NullPool, create_engine, text
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdk.python.real_server import Server
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 
 pytestmark = pytest.mark.version_matrix(reason="repeats a lost connection for each web framework")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 
 def test_documentation_stays_within_its_limits() -> None:

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from restante_server.metrics import Metrics
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 from tests.support.programs.debian import promtool
 from tests.support.programs.unavailable import skip_if_unavailable
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import PAGES, ROOT, blocks, prose
+from tests.docs.pages import PAGES, blocks, prose
+from tests.support.paths import ROOT
 
 # `restante/inbox/leasing/claim.py`, `restante/inbox/leasing/claim.py:claim`, `deploy/`
 NAMED = re.compile(r"`([\w./*-]+?)(?::(\w+(?:\.\w+)*))?`")

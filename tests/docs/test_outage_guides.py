@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 
 from restante_agent import Publication
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.docs.test_framework_guides import openai_variables
 from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import run, skip_if_unavailable

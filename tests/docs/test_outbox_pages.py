@@ -22,8 +22,9 @@ from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.command_words import PROGRAMS
-from tests.docs.pages import ROOT, Block, blocks
+from tests.docs.pages import Block, blocks
 from tests.support.databases.postgres import PostgresServer
+from tests.support.paths import ROOT
 from tests.support.programs import node_postgres
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable

@@ -13,9 +13,10 @@ from uuid import uuid4
 import pytest
 
 from tests.docs.checkout import Checkout, serve_demo
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.docs.transcripts import SERVED_AT, pattern
 from tests.support.github import FINDING, REVIEW, review
+from tests.support.paths import ROOT
 from tests.support.phone import Phone, open_phone
 from tests.support.ports import free_port
 from tests.support.processes import Process

@@ -7,7 +7,7 @@ import re
 from restante.models.members import Role
 from restante.permissions.roles import RULES, Permission, role_allows
 from restante.permissions.scopes import ScopeAction, TenantScope
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/reference/scopes-and-roles.md"
 INTRODUCTIONS = {

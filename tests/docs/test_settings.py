@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from restante_server.config import PREFIX, Settings
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 
 TEXT = (ROOT / "docs/reference/settings.md").read_text()
 DEFAULTS = dict(re.findall(rf"^\| `{PREFIX}([A-Z_]+)` \| ([^|]*?) ?\|", TEXT, re.MULTILINE))

@@ -15,8 +15,8 @@ from restante.lifecycle import (
 )
 from restante.models.inbox import ArchivedEvent, InboxEvent, ScheduledEvent
 from tests.docs import state_diagram
-from tests.docs.pages import ROOT
 from tests.restante.event_states import STATUS_CHANGES
+from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/reference/event-statuses.md"
 

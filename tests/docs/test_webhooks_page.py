@@ -15,8 +15,9 @@ import pytest
 from restante.callbacks.secrets import compute_challenge_response
 from tests.blueprints.support.callbacks import SECRET
 from tests.docs.checkout import Checkout, serve_demo
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.docs.transcripts import pattern
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 

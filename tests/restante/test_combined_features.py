@@ -1,4 +1,4 @@
-"""Test features in the combinations in which they once failed. tests/simulations/model searches for others."""
+"""Test features in the combinations in which they once failed. `make model` searches for others."""
 
 from __future__ import annotations
 

@@ -26,10 +26,11 @@ from restante_server.leak_test.sandbox import GuaranteeViolated, NotDisposable, 
 from restante_server.leak_test.schema_checks import DeletionMonitor
 from tests.restante.mutants import in_place_of
 from tests.support.databases.per_worker import create_empty
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
-MIGRATIONS = Path(__file__).resolve().parents[2] / "migrations"
+MIGRATIONS = ROOT / "migrations"
 
 
 @pytest.fixture

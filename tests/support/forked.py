@@ -21,7 +21,7 @@ from functools import cache
 from pathlib import Path
 from threading import Lock
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
 
 
 class Forked:

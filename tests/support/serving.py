@@ -24,12 +24,12 @@ import psutil
 
 from restante.storage.clock import process_now
 from tests.support import forked
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.waiting import wait_until
 
 RESTANTE = Path(sys.executable).with_name("restante")
-ROOT = Path(__file__).resolve().parents[2]
 SECRET_KEY = "a-secret-key-for-tests-that-is-long-enough"
 READY_SECONDS = 60.0
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,6 +18,7 @@ from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.waits import replace_waits
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.caps import lower_caps
+from tests.support.paths import ROOT
 
 NOTE = {"recipients": ["alice"], "project": "main", "type": "note", "payload": {"n": 1}}
 SOURCE = {"project": "main", "recipients": ["alice"], "scheme": "github", "secret": "s" * 32}
@@ -68,7 +68,7 @@ def test_each_cap_refuses_the_object_after_the_last(
 
 
 def test_reference_lists_every_cap() -> None:
-    reference = (Path(__file__).parents[3] / "docs/reference/http-api.md").read_text("utf-8")
+    reference = (ROOT / "docs/reference/http-api.md").read_text("utf-8")
     for cap in vars(caps).values():
         if isinstance(cap, caps.Cap):
             assert f"| `{cap.kind}` | {cap.limit:,} per {cap.per} |" in reference

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
-from tests.support.serving import ROOT
 from tests.support.signer import COMPONENTS, Signer
 from tests.support.vectors import rfc9421 as vectors
 from tests.support.waiting import wait_until

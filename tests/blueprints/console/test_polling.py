@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
@@ -13,8 +12,9 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.support.world import Caller, World
+from tests.support.paths import ROOT
 
-TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
+TEMPLATES = ROOT / "templates" / "console"
 FIXED_BY_URL = {
     "payload is none",
     "not keeps_result",

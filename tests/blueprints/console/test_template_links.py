@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
 from restante.permissions.roles import Permission
 from tests.blueprints.support.world import World
+from tests.support.paths import ROOT
 
-TEMPLATES = Path(__file__).parents[3] / "templates"
+TEMPLATES = ROOT / "templates"
 HARD_CODED_PATH = re.compile(
     r"""
     \b(?:href|src|action|formaction|hx-[\w-]+)=["']?/  # in an attribute

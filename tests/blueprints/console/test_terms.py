@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
 from jinja2 import Environment
 
-TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
+from tests.support.paths import ROOT
+
+TEMPLATES = ROOT / "templates" / "console"
 OLD_NAMES = re.compile(
     r"(?i)\b(?:doorbell|reachability|sender|triage job|(?:in|out)bound webhook|"
     r"(?:approve|reject|suspend|resume|view|review|new|no) webhook)"

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
-CONSOLE = Path(__file__).parents[3] / "templates" / "console"
+from tests.support.paths import ROOT
+
+CONSOLE = ROOT / "templates" / "console"
 BARE = "extends 'console/layout/standalone.html'"
 """Pages without the switch: all their times are UTC."""
 _TIME = re.compile(r"<time([^>]*(?:\{\{.*?\}\}[^>]*)*)>(.*?)</time>", re.DOTALL)

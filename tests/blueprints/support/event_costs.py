@@ -38,6 +38,7 @@ from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.runtime import make_maintenance_jobs, make_process_jobs
 from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder, create_accounts
 from tests.support.databases.statements import collect_statements
+from tests.support.paths import ROOT
 
 T = TypeVar("T")
 Work = dict[str, Counter[str]]
@@ -65,7 +66,7 @@ def measure_costs(database_url: str, folder: Path) -> dict[str, Work]:
     environment = {k: v for k, v in os.environ.items() if not k.startswith(settings)}
     environment["PYTHONHASHSEED"] = "0"
     command = [sys.executable, "-c", _PROGRAM, database_url, str(folder)]
-    subprocess.run(command, cwd=Path(__file__).parents[3], env=environment, check=True)
+    subprocess.run(command, cwd=ROOT, env=environment, check=True)
     costs: dict[str, Work] = json.loads((folder / "costs.json").read_text(), object_hook=Counter)
     return costs
 

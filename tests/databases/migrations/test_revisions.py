@@ -18,7 +18,7 @@ from restante.storage.diagnostics import check_server
 from restante.storage.engine import make_engine
 from restante.storage.migrate import SchemaError
 from restante_server import migrate
-from tests.architecture.sources import ROOT
+from tests.support.paths import ROOT
 
 MIGRATIONS = ROOT / "migrations"
 

@@ -16,9 +16,9 @@ from restante.models import metadata
 from restante.models.base import TABLE_PREFIX
 from restante.storage.engine import make_engine
 from restante_server.migrate import migration_context, upgrade
-from tests.architecture.sources import ROOT
 from tests.support.databases.per_worker import create_migrated
 from tests.support.databases.schemas import parts
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.quick
 

@@ -17,8 +17,9 @@ from restante_agent.client import Client
 from restante_agent.worker.journal import Journal
 from tests.end_to_end.acceptance import idempotent_handler
 from tests.end_to_end.acceptance.accounts import Credentials
+from tests.support.paths import ROOT
 from tests.support.processes import Process
-from tests.support.serving import ROOT, environment
+from tests.support.serving import environment
 from tests.support.waiting import WaitTimeout, wait_until
 
 RETRY = RetryPolicy(attempts=10_000, budget_seconds=180.0, cap_seconds=1.0)

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import trustme
 
+from tests.support.paths import ROOT
 from tests.support.ports import free_port, is_free
 from tests.support.processes import Process
 from tests.support.programs import conda, debian
 from tests.support.waiting import wait_until
 
-SAMPLES = Path(__file__).resolve().parents[3] / "deploy" / "proxies"
+SAMPLES = ROOT / "deploy" / "proxies"
 LAST_SECONDS = 2
 
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.serving import RESTANTE, ROOT, RestanteCommand
+from tests.support.paths import ROOT
+from tests.support.serving import RESTANTE, RestanteCommand
 
 pytestmark = pytest.mark.long_simulation(reason="runs the whole leak test, which kills processes")
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT
 from tests.support.databases import mysql
+from tests.support.paths import ROOT
 from tests.support.programs.unavailable import run, skip_if_unavailable
 
 pytestmark = pytest.mark.version_matrix(reason="repeats tests on MySQL 8.0 and 8.4")

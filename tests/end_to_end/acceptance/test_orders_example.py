@@ -23,9 +23,9 @@ from restante.accounts.projects import create_project
 from restante.errors import IdempotencyKeyReused
 from restante.inbox import message, producer_of, publish
 from restante_agent import Agent, Client
-from tests.docs.pages import ROOT
 from tests.end_to_end.acceptance.conftest import SetUp
 from tests.end_to_end.acceptance.deployment import Deployment
+from tests.support.paths import ROOT
 from tests.support.serving import Served
 
 pytestmark = pytest.mark.long_simulation(reason="plays a shop with two agents")

@@ -15,8 +15,9 @@ import pymysql
 import pytest
 from sqlalchemy.engine import make_url
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.support.databases.session import known_url
+from tests.support.paths import ROOT
 from tests.support.serving import RestanteCommand, environment
 
 pytestmark = pytest.mark.long_simulation(reason="plays the guides for setup, backup and restore")

@@ -24,8 +24,8 @@ from tests.end_to_end.acceptance.ssrf.program import (
 )
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES, LITERALS, verdicts
+from tests.support.paths import ROOT
 from tests.support.programs.unavailable import Unavailable
-from tests.support.serving import ROOT
 
 UNREACHABLE = "challenge-failed unreachable"
 pytestmark = pytest.mark.timeout(300)

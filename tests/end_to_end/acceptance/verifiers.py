@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
+from tests.support.paths import ROOT
 from tests.support.programs.npm import installed, node
 
 PAGE = ROOT / "docs/how-to/deliver-events-to-a-webhook.md"

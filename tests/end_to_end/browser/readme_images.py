@@ -7,8 +7,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.docs.checkout import serve_demo
-from tests.docs.pages import ROOT
 from tests.docs.test_review_tutorial import prepare_home, sign_in, start, wait_for_log
+from tests.support.paths import ROOT
 from tests.support.scripted_model import Model, serve_model
 
 FOLDER = ROOT / "docs/images"

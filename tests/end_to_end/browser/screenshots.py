@@ -16,9 +16,10 @@ from tests.blueprints.console.support.browser import device
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.end_to_end.browser.pages import pages_of
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
+from tests.support.paths import ROOT
 from tests.support.programs.chromium import chromium
 
-FOLDER = Path(__file__).resolve().parents[3] / "screenshots"
+FOLDER = ROOT / "screenshots"
 WIDTHS = (390, 1024, 1440)
 HEIGHT = 900
 BUSY = "Server is busy"

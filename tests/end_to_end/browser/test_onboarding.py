@@ -16,6 +16,7 @@ from sqlalchemy import update
 from restante.models.accounts import Tenant
 from tests.end_to_end.browser.seeded_server import SeededServer, seeded_server
 from tests.support.databases.per_worker import create_empty
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.waiting import wait_until
@@ -24,7 +25,7 @@ pytestmark = [
     pytest.mark.version_matrix(reason="repeats the first event for each kind of client"),
     pytest.mark.timeout(200),
 ]
-JAVASCRIPT_SDK = Path(__file__).parents[3] / "sdk/js"
+JAVASCRIPT_SDK = ROOT / "sdk/js"
 RunSnippets = Callable[[str], Process]
 
 

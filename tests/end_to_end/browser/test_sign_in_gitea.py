@@ -12,7 +12,8 @@ from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import NullPool, create_engine, update
 
 from restante.models.members import MemberSession
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.gitea import OWNER, PASSWORD, Gitea, run_gitea

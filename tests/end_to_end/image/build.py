@@ -11,10 +11,10 @@ from pathlib import Path
 
 import yaml
 
+from tests.support.paths import ROOT
 from tests.support.programs import debian
 from tests.support.programs.unavailable import run
 
-ROOT = Path(__file__).resolve().parents[3]
 DOCKERFILE = ROOT / "deploy" / "docker" / "Dockerfile"
 COMPOSE_FILE = DOCKERFILE.with_name("compose.yaml")
 SUITE = "trixie"

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from tests.docs.test_deploy import find_blocks
-from tests.end_to_end.image.build import COMPOSE_FILE, ROOT
+from tests.end_to_end.image.build import COMPOSE_FILE
+from tests.support.paths import ROOT
 from tests.support.programs import debian
 from tests.support.waiting import wait_until
 

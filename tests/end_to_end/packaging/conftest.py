@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.sources import ROOT
 from tests.end_to_end.packaging.environments import (
     build,
     create_environment,
     find_distributions,
     pip_command,
 )
+from tests.support.paths import ROOT
 
 
 @pytest.fixture(scope="session")

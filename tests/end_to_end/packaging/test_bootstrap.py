@@ -12,7 +12,9 @@ from unittest.mock import Mock
 import bootstrap
 import pytest
 
-SCRIPT = Path(__file__).parents[3] / "scripts" / "bootstrap.sh"
+from tests.support.paths import ROOT
+
+SCRIPT = ROOT / "scripts" / "bootstrap.sh"
 OLD = '#!/bin/sh\n[ "$1" = --version ] && echo Python 3.9.2 && exit 0\nexit 1\n'
 NEW = '#!/bin/sh\n[ "$1" = -c ] && exit 0\necho "$(basename "$0") ran $2"\n'
 

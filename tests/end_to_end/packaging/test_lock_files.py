@@ -9,7 +9,8 @@ import tomllib
 
 import pytest
 
-from tests.architecture.sources import ROOT, files, imports, name, tree
+from tests.architecture.sources import files, imports, name, tree
+from tests.support.paths import ROOT
 
 RUNTIME, DEVELOPMENT = "requirements.lock", "requirements-dev.lock"
 

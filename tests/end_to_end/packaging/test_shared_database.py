@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 from sqlalchemy import inspect
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.support.databases.per_worker import inspection_engine
+from tests.support.paths import ROOT
 from tests.support.serving import environment
 
 pytestmark = pytest.mark.large_download(

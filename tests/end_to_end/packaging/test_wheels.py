@@ -32,11 +32,11 @@ from restante.auth.oauth import assertions
 from restante.auth.oauth.device_approval import approve
 from restante.models.members import Role
 from restante_server.config import Settings
-from tests.architecture.sources import ROOT
 from tests.blueprints.oauth.login_helpers import make_approver
 from tests.end_to_end.browser.live_demo import do_admin_jobs, live_demo, load_sample_data
 from tests.end_to_end.packaging.environments import build, install_from_index, run, serving
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.paths import ROOT
 from tests.support.programs import unavailable
 from tests.support.programs.chromium import chromium
 from tests.support.waiting import wait_until

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
-from tests.docs.pages import ROOT
+from tests.support.paths import ROOT
 from tests.support.programs import conda
 from tests.support.programs.unavailable import skip_if_unavailable
 

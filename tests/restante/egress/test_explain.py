@@ -19,8 +19,7 @@ from restante_server.config import SettingsError, load_settings
 from restante_server.extensions import make_egress
 from tests.restante.egress.canned import OK, PUBLIC, FakeResolver
 from tests.restante.egress.servers import saying, serving
-
-ROOT = Path(__file__).resolve().parents[3]
+from tests.support.paths import ROOT
 
 
 def explained(url: str, *answers: str, allow: str = "", error: str | None = None) -> UrlExplanation:

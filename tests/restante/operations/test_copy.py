@@ -30,8 +30,9 @@ from tests.support.databases.per_worker import (
     empty_tables,
 )
 from tests.support.factories import make_tenant
+from tests.support.paths import ROOT
 
-MIGRATIONS = Path(__file__).resolve().parents[3] / "migrations"
+MIGRATIONS = ROOT / "migrations"
 
 
 @pytest.fixture

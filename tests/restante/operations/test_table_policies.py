@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from pathlib import Path
 
 import pytest
 from sqlalchemy import Table, func, select
@@ -18,10 +17,11 @@ from restante_server.jobs.runtime import make_maintenance_jobs
 from tests.restante.operations.full_tenant import dump, make_full_tenant
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import pass_time
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.quick
 
-REFERENCE = Path(__file__).parents[3] / "docs" / "reference" / "data-retention.md"
+REFERENCE = ROOT / "docs" / "reference" / "data-retention.md"
 COUNTS = select(*(select(func.count()).select_from(t).scalar_subquery() for t in POLICIES))
 
 

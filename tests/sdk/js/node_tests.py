@@ -8,12 +8,13 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.support.paths import ROOT
 from tests.support.programs.npm import node
 from tests.support.programs.unavailable import skip_if_unavailable
 
 HERE = Path(__file__).parent
 CASES = HERE / "cases"
-PACKAGE = Path(__file__).parents[3] / "sdk" / "js"
+PACKAGE = ROOT / "sdk" / "js"
 LIST_MEMBERS = """
 import { Client } from "restante-agent";
 const client = new Client({ baseUrl: "http://localhost", clientId: "agt_1", clientSecret: "secret" });

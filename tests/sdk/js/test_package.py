@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.sources import ROOT
 from tests.sdk.js.node_tests import PACKAGE, package_version, run_program, with_package
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET
 from tests.sdk.python.fake_server import served
+from tests.support.paths import ROOT
 from tests.support.programs.unavailable import Unavailable, skip_if_unavailable
 
 pytestmark = pytest.mark.slow

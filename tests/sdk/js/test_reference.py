@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdk.js.node_tests import HERE, LIST_MEMBERS, PACKAGE, run_program, with_package
+from tests.support.paths import ROOT
 from tests.support.programs.generated_clients import install
 from tests.support.programs.unavailable import skip_if_unavailable
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 import json
 import unicodedata
 from collections.abc import Callable
-from pathlib import Path
 
 import orjson
 import pytest
 
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante_agent import untrusted
+from tests.support.paths import ROOT
 from tests.support.programs.unavailable import run, skip_if_unavailable
 from tests.support.prompt_texts import INVISIBLE, LOOK_ALIKES, READABLE
 
 Encoder = Callable[[str], str]
-MODULE = Path(__file__).resolve().parents[3] / "sdk/js/lib/untrusted.js"
+MODULE = ROOT / "sdk/js/lib/untrusted.js"
 
 
 def encode_in_javascript(text: str) -> str:

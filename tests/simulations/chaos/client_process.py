@@ -1,4 +1,6 @@
-"""A client in its own process, so that it can be killed: `python -m tests.simulations.chaos.client_process FILE`.
+"""A client in its own process, so that it can be killed.
+
+Run it with `python -m tests.simulations.chaos.client_process FILE`.
 
 FILE holds the client's configuration as JSON. `SystemUnderTest.start_client` writes it.
 """

@@ -1,7 +1,7 @@
 """Restart a server with many open streams and check that the agents reconnect gradually.
 
-Run `python -m tests.simulations.chaos.herd mariadb --agents 10000`. It exits with 1 after a server error, if a
-stream does not reconnect, or if too many reconnect at once.
+Run `python -m tests.simulations.chaos.herd mariadb --agents 10000`. It exits with 1 after a server
+error, if a stream does not reconnect, or if too many reconnect at once.
 """
 
 from __future__ import annotations

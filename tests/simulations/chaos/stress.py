@@ -1,8 +1,8 @@
 """Send many concurrent random writes to a real server, then check the guarantees.
 
-Run `python -m tests.simulations.chaos.stress mariadb --seconds 60 --seed 7`. The test uses the same clients and
-checks as `make chaos`, with more load and no faults. It exits with 1 after a violation, and
-with 3 if the run could not finish.
+Run `python -m tests.simulations.chaos.stress mariadb --seconds 60 --seed 7`. The test uses the same
+clients and checks as `make chaos`, with more load and no faults. It exits with 1 after a violation,
+and with 3 if the run could not finish.
 """
 
 from __future__ import annotations

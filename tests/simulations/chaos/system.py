@@ -31,11 +31,11 @@ from tests.simulations.chaos.storage import Storage, start_storage
 from tests.simulations.chaos.webhooks import Receiver, Webhooks
 from tests.support.databases.per_worker import inspection_engine
 from tests.support.databases.servers import Server
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.serving import (
     RESTANTE,
-    ROOT,
     RestanteCommand,
     Served,
     UnforkedServer,

@@ -1,7 +1,7 @@
 """Compare the server with the reference model for a given time, and fail at the first difference.
 
-Example: `python -m tests.simulations.model.run mysql --seconds 600 --seed 7`. Each round uses the next seed, so
-the seed in a failure's message repeats that failure in the first round.
+Example: `python -m tests.simulations.model.run mysql --seconds 600 --seed 7`. Each round uses the
+next seed, so the seed in a failure's message repeats that failure in the first round.
 """
 
 from __future__ import annotations

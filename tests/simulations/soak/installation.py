@@ -31,9 +31,10 @@ from tests.blueprints.support.callbacks import SECRET, http
 from tests.end_to_end.acceptance.system import SystemUnderTest, system
 from tests.restante.egress.servers import serving
 from tests.sdk.js.node_tests import environment
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.npm import node
-from tests.support.serving import RESTANTE, ROOT
+from tests.support.serving import RESTANTE
 from tests.support.waiting import wait_until
 
 RETENTION_SECONDS = 60

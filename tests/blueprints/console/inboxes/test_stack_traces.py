@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,8 +13,8 @@ from tests.blueprints.console.inboxes.test_redaction import open_payload, set_re
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World
 from tests.support.databases.markers import find_marker
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[4]
 FUNCTION = "private_function"
 TRACE = f"""Traceback (most recent call last):
   File "<script>", line 7, in {FUNCTION}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import gzip
 import re
 from functools import cache
-from pathlib import Path
 
 from blueprints.public.static_files import GZIP_LEVEL
 from tests.blueprints.console.support.html import Element
+from tests.support.paths import ROOT
 
-STATIC = Path(__file__).parents[4] / "static"
+STATIC = ROOT / "static"
 MAX_STYLE_BYTES = 12 * 1024
 """The limit for a page's style sheets, compressed as the server sends them."""
 

@@ -32,7 +32,6 @@ from restante_agent._internal.handler_context import get_handler_context
 from restante_agent.callbacks import adapters
 from restante_agent.protocol.tracing import get_traceparent
 from restante_agent.types import RunReport
-from tests.docs.pages import ROOT
 from tests.sdk.python.agents import noop_handler
 from tests.sdk.python.callbacks.requests import (
     EVENT,
@@ -49,6 +48,7 @@ from tests.sdk.python.callbacks.requests import (
 from tests.sdk.python.callbacks.test_verifier import NEW, NOW, URL
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import problem
+from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.quick
 

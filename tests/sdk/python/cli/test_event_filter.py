@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdk.python.cli.test_commands import Cli
 from tests.sdk.python.fake_server import FakeServer
+from tests.support.paths import ROOT
 from tests.support.programs.unavailable import run, skip_if_unavailable
 from tests.support.waiting import wait_until
 

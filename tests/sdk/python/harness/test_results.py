@@ -33,11 +33,12 @@ from restante_agent.worker.delivery import WorkerDelivery
 from restante_agent.worker.journal import Journal
 from restante_agent.worker.renewer import LeaseRenewer
 from tests.blueprints.console.support.html import parse
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdk.python.cli.test_login import Machine
 from tests.sdk.python.harness.test_approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.python.harness.workstation import Workstation, open_workstation
 from tests.sdk.python.real_server import COMMAND, PROJECT, Server
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs.ntfy import run_ntfy
 from tests.support.programs.unavailable import run, skip_if_unavailable

@@ -18,10 +18,11 @@ import pytest
 
 from restante_agent import Publication
 from restante_agent.interactive.wake import describe_events
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdk.python.logins import get_state_dir, log_in_home
 from tests.sdk.python.mcp.test_clients import field, read_content
 from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import interactive, launch
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import END_TURN, Script, ScriptedModel, ToolCall, scripted_model

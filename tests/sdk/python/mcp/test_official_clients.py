@@ -15,9 +15,10 @@ from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 from blueprints.mcp.tools import TOOLS
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import blocks
 from tests.sdk.python.mcp.mcp_client import publish_note
 from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.support.paths import ROOT
 from tests.support.programs.mcp_conformance.install import HERE, install_conformance_suite
 from tests.support.programs.unavailable import skip_if_unavailable
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from restante.inbox.events.error_text import summarize_error
 from restante_agent.worker.actions import MAX_MESSAGE_LENGTH
 from restante_agent.worker.error_text import shorten_error, split_trace
+from tests.support.paths import ROOT
 from tests.support.stack_traces import TRACES, VARIANTS, without_group
 
 CASES = [(vary(trace), summary) for trace, summary in TRACES.values() for vary in VARIANTS.values()]
-JS_MODULE = Path(__file__).parents[4] / "sdk" / "js" / "lib" / "error_text.js"
+JS_MODULE = ROOT / "sdk" / "js" / "lib" / "error_text.js"
 
 
 def check_shortened(messages: list[str]) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.paths import ROOT
 from tests.support.processes import Process
 from tests.support.programs import npm
 from tests.support.programs.debian import download_lock
@@ -18,7 +19,7 @@ from tests.support.programs.pypi import install_environment
 from tests.support.programs.unavailable import Unavailable
 
 HERE = Path(__file__).parent
-GUIDES = Path(__file__).parents[4] / "docs/how-to"
+GUIDES = ROOT / "docs/how-to"
 PRIVATE_MARKER = "PRIVATE-MARKER"
 SERVER = str(Path(sys.executable).with_name("restante-agent"))
 
