@@ -17,7 +17,7 @@ from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
 from restante.models.inbox import ArchivedEvent, EventContent, InboxEvent
 from tests.support.databases.group import start_group
-from tests.support.databases.servers import Server, start
+from tests.support.databases.servers import DatabaseServer, start
 from tests.support.serving import RestanteCommand
 
 ARCHIVE = ArchivedEvent.__tablename__
@@ -51,7 +51,9 @@ def main() -> None:
                 _print_throughput(app, inboxes, batch, args.seconds)
 
 
-def _start_database(kind: str, folder: Path, options: list[str], stack: ExitStack) -> Server:
+def _start_database(
+    kind: str, folder: Path, options: list[str], stack: ExitStack
+) -> DatabaseServer:
     """Start a single server, or a replication group of three and return its primary."""
     if kind == "cluster":
         group = start_group(folder, options=options)
@@ -79,7 +81,7 @@ def _print_throughput(app: RestanteServer, inboxes: int, batch: int, seconds: fl
         )
 
 
-def _print_empty_claim_cost(server: Server, app: RestanteServer) -> None:
+def _print_empty_claim_cost(server: DatabaseServer, app: RestanteServer) -> None:
     workers = app.worker_pids()
     with closing(HTTPClient(app.port, *app.create_agents(1))) as client:
         database_before, web_before = cpu_seconds(server.pid), cpu_seconds(*workers)
@@ -90,7 +92,7 @@ def _print_empty_claim_cost(server: Server, app: RestanteServer) -> None:
     print(f"  CPU µs per empty claim: database {database_us:,.0f}, web {web_us:,.0f}")
 
 
-def _print_storage(server: Server, app: RestanteServer) -> None:
+def _print_storage(server: DatabaseServer, app: RestanteServer) -> None:
     """Print the bytes that an event with a 300-byte payload takes in tables and in the binary log."""
     tables, settings = (
         (InboxEvent.__tablename__, EventContent.__tablename__),
@@ -119,14 +121,14 @@ def _print_storage(server: Server, app: RestanteServer) -> None:
     print(f"  bytes per archived event: {archive_bytes:,.0f} ({rows} rows)")
 
 
-def _table_bytes(server: Server, *tables: str) -> int:
+def _table_bytes(server: DatabaseServer, *tables: str) -> int:
     names = ", ".join(f"'bench/{table}'" for table in tables)
     view = "INNODB_TABLESPACES" if server.kind == "mysql" else "INNODB_SYS_TABLESPACES"
     query = f"SELECT SUM(FILE_SIZE) FROM information_schema.{view} WHERE NAME IN ({names})"
     return int(server.execute(query)[0][0])
 
 
-def _log_bytes(server: Server) -> int:
+def _log_bytes(server: DatabaseServer) -> int:
     """Return the size of the binary log. MariaDB runs without one."""
     logs = server.execute("SHOW BINARY LOGS") if server.kind == "mysql" else []
     return sum(int(row[1]) for row in logs)

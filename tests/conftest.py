@@ -32,12 +32,12 @@ from tests.support.databases.per_worker import (
     empty_tables,
     lasting_sqlite_urls,
 )
-from tests.support.databases.servers import Server, start
+from tests.support.databases.servers import DatabaseServer, start
 from tests.support.databases.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
 from tests.support.factories import AgentInbox, Tenant, make_tenant
 from tests.support.processes import NO_KEYCHAIN
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.stopped_clock import stop_database_clock
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
@@ -47,7 +47,7 @@ SINGLE_WORKER = ("tests/end_to_end/attacks", "tests/databases/races")
 LONG = (*SINGLE_WORKER, *(f"tests/{folder}" for folder in tiers.SLOW_FOLDERS), "tests/sdk")
 
 _servers = pytest.StashKey[ServersOfRun]()
-_served = pytest.StashKey[list[Served]]()
+_served = pytest.StashKey[list[LiveServer]]()
 
 # Shells ignore SIGINT in background jobs, and test subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -340,7 +340,7 @@ def application_database_url(
 
 
 @pytest.fixture
-def private_server(backend: str, tmp_path: Path) -> Iterator[Server]:
+def private_server(backend: str, tmp_path: Path) -> Iterator[DatabaseServer]:
     """Start a durable server that the test may kill and restart. Requires `servers_only`."""
     server = start(backend, tmp_path / backend)
     yield server
@@ -349,7 +349,7 @@ def private_server(backend: str, tmp_path: Path) -> Iterator[Server]:
 
 
 @pytest.fixture
-def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., Served]]:
+def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., LiveServer]]:
     """Return a function that starts `restante serve`: `serve(url, workers=1, settings={})`."""
     started = request.node.stash.setdefault(_served, [])
 
@@ -359,9 +359,11 @@ def serve(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[.
         workers: int = 1,
         settings: dict[str, str] | None = None,
         demo: bool = False,
-    ) -> Served:
+    ) -> LiveServer:
         log = tmp_path / f"serve-{len(started)}.log"
-        server = Served(database_url, log=log, workers=workers, settings=settings or {}, demo=demo)
+        server = LiveServer(
+            database_url, log=log, workers=workers, settings=settings or {}, demo=demo
+        )
         started.append(server)
         server.wait_until_ready()
         return server

@@ -27,7 +27,7 @@ class SQLiteFolder:
         return f"sqlite:///{self.folder / name}.db"
 
 
-Backend = servers.Server | SQLiteFolder
+Backend = servers.DatabaseServer | SQLiteFolder
 
 
 def start_backend(kind: str, folder: Path, stack: ExitStack, *, tuned: bool) -> Backend:

@@ -12,7 +12,7 @@ from bench import report
 from bench.harness.clients import HTTPClient, complete_events, generate_payloads
 from bench.harness.scenario import Context, Outcome, Result
 from bench.harness.servers import RestanteServer
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 
 BATCH = 10
 SAMPLES = 60
@@ -25,7 +25,7 @@ def run(context: Context) -> Outcome:
     return Outcome(results, [])
 
 
-def _measure(context: Context, server: Server) -> Result:
+def _measure(context: Context, server: DatabaseServer) -> Result:
     events = context.size(20_000, short=1_000)
     with (
         closing(RestanteServer(server, context.folder)) as app,

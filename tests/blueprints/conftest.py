@@ -12,9 +12,9 @@ import pytest
 from sqlalchemy import Engine
 
 from tests.blueprints.support.callbacks import FakeReceiver, call_out_to
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import empty_tables
 from tests.support.databases.statements import collect_statements
+from tests.support.world import Caller, World, open_world, verbs
 
 
 @pytest.fixture

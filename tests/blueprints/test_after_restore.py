@@ -14,8 +14,8 @@ from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.route_requests import ALL_TENANT
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("database")
 

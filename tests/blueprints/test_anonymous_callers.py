@@ -26,9 +26,9 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import SECRET, sign
-from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
+from tests.support.world import Caller, World, open_world
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
 FORGED = {
@@ -167,7 +167,7 @@ def test_member_is_charged_to_the_tenant_until_the_session_ends(
 class Strangers:
     """Connections to a real server that stay open until the end of the test."""
 
-    def __init__(self, served: Served, host: str, stack: ExitStack) -> None:
+    def __init__(self, served: LiveServer, host: str, stack: ExitStack) -> None:
         self.port, self.host, self._stack = served.port, host, stack
 
     def send(self, data: bytes) -> socket.socket:
@@ -183,7 +183,7 @@ class Strangers:
 
 
 @pytest.fixture
-def strangers(world: World, serve: Callable[..., Served]) -> Iterator[Strangers]:
+def strangers(world: World, serve: Callable[..., LiveServer]) -> Iterator[Strangers]:
     """Start a server that accepts 1,001 connections."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4_096), hard))

@@ -9,8 +9,8 @@ import pytest
 
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world
 
 pytestmark = [pytest.mark.quick, pytest.mark.all_databases]
 

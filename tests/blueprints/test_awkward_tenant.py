@@ -10,7 +10,7 @@ import pytest
 from restante.context import PAGE_BYTES
 from tests.blueprints.support.awkward_tenant import SHAPES, AwkwardTenant, read_response
 from tests.blueprints.support.steps import count_steps
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 MAX_STEPS = 4_000_000
 STEPS_PER_SENT_BYTE = 2

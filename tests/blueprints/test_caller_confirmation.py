@@ -28,8 +28,8 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world
 
 PAST = datetime(2020, 1, 1)
 UNAUTHENTICATED = (401, "unauthenticated")

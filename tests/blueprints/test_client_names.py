@@ -7,7 +7,7 @@ from sqlalchemy import update
 
 from restante.errors import ValidationFailed
 from restante.models.accounts import Client
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.mark.usefixtures("alice", "ci")

@@ -20,10 +20,10 @@ from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job
 from tests.blueprints.support.resources import create_resources
-from tests.blueprints.support.world import World
 from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
 from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
+from tests.support.world import World
 
 DAY = 86_400
 

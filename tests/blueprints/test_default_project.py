@@ -12,8 +12,8 @@ from restante.accounts.grants import replace_grants
 from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world, verbs
 
 ACTIONS = ("read", "claim", "publish", "memory")
 MAIN, LATER = verbs("main", *ACTIONS), verbs("later", *ACTIONS)

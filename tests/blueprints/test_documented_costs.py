@@ -19,10 +19,10 @@ from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.mysql.lost_commits import LostCommitDetector
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder
-from tests.blueprints.support.world import World, open_world
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.paths import ROOT
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
+from tests.support.world import World, open_world
 
 pytestmark = pytest.mark.servers_only
 PAGE = ROOT / "docs/explanation/performance.md"

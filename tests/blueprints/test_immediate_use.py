@@ -18,7 +18,7 @@ from restante.ids import new_id
 from restante.models.auth import RevokedToken
 from restante.storage.clock import database_now
 from restante.storage.statements import CompiledStatement
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -23,9 +23,9 @@ from tests.blueprints.support.killed_requests import (
 )
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import MEMORY, ROOM, SCHEDULE, A, Route, routes
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.restante.snapshot import snapshot
 from tests.support.databases.per_worker import empty_tables
+from tests.support.world import Caller, World, open_world, verbs
 
 pytestmark = pytest.mark.long_simulation(reason="kills many requests during their commit")
 

@@ -25,8 +25,8 @@ from restante.storage.group_commit import MAX_GROUP_SIZE
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.steps import count_steps
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 MAX_HOLD_STEPS = 60_000
 

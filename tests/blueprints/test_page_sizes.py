@@ -12,7 +12,7 @@ from restante.context import PAGE_BYTES
 from restante.ids import Prefix, decode_id
 from restante.inbox.state import retention, timers
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.event_costs import measure_costs
-from tests.blueprints.support.world import Caller, World
 from tests.support.databases.per_worker import TestDatabase, create_with_tables
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.all_databases
 

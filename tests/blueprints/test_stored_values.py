@@ -14,8 +14,8 @@ from restante.ids import Prefix, decode_id
 from restante.inbox import Publication, message, producer_of, publish
 from tests.blueprints.api_common.test_validation import JSON, pointers
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.json_texts import OBJECTS, VALUES
+from tests.support.world import Caller, World, open_world
 
 
 def nested(levels: int) -> str:

@@ -18,7 +18,7 @@ from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.browser import actions, make_member, signed_in
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import build_body, create_sender
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

@@ -14,12 +14,12 @@ from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.world import verbs
 from tests.docs.frameworks import run_with_frameworks
 from tests.end_to_end.browser.seeded_server import TENANT, seeded_server
 from tests.support.paths import ROOT
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.world import verbs
 
 # Handle every event twice, as the program does after a crash before the ack.
 HANDLE_TWICE = """

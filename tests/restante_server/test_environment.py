@@ -18,8 +18,8 @@ from restante_server.environment import list_unknown_variables
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.startup import find_tracing_error
-from tests.blueprints.support.world import open_world, verbs
 from tests.support.serving import SECRET_KEY
+from tests.support.world import open_world, verbs
 
 NUMBERS = [name for name, info in Settings.model_fields.items() if info.annotation in (int, float)]
 AWKWARD_VALUES = (

@@ -10,7 +10,7 @@ from restante.audit.listing import list_entries
 from restante.auth.rate_limits import MAX_FAILURES
 from restante_server.serving.forwarded import ForwardedHeader, ForwardedMiddleware
 from tests.blueprints.conftest import world  # noqa: F401 - a pytest fixture
-from tests.blueprints.support.world import World, unknown_id
+from tests.support.world import World, unknown_id
 
 # ruff: noqa: F811 - fixtures are arguments
 

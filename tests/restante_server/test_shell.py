@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.blueprints.support.world import open_world
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import open_world
 
 
 def test_shell_has_db_and_the_models(database: TestDatabase, tmp_path: Path) -> None:

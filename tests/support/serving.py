@@ -139,7 +139,7 @@ class RestanteProcess(Process):
         self.popen = forked.Forked(words, env=env, cwd=ROOT, stdout=log, stderr=log)
 
 
-class Served:
+class LiveServer:
     """A `restante serve` with its workers, on a free loopback port."""
 
     def __init__(
@@ -225,7 +225,7 @@ class Served:
         self.wait_until_ready()
 
 
-class UnforkedServer(Served):
+class UnforkedServer(LiveServer):
     """A server in a new interpreter, for tests in which the environment affects imports."""
 
     def _start(self) -> Process:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 MOST_TRIES = 500
 
@@ -40,7 +40,7 @@ class Connection:
         self.http.request(method or ("GET" if body is None else "POST"), path, text, headers)
 
 
-def connect_to_each(served: Served) -> list[Connection]:
+def connect_to_each(served: LiveServer) -> list[Connection]:
     """A connection to each worker of the server, in the order of their pids."""
     found: dict[int, Connection] = {}
     others = []
@@ -60,7 +60,7 @@ def connect_to_each(served: Served) -> list[Connection]:
     return [found[pid] for pid in sorted(found)]
 
 
-def _connect(served: Served, workers: Iterable[int]) -> Connection:
+def _connect(served: LiveServer, workers: Iterable[int]) -> Connection:
     connection = http.client.HTTPConnection(urlsplit(served.url).netloc, timeout=60)
     connection.request("GET", "/health/live")
     connection.getresponse().read()  # accepted, and by whom is known now
@@ -69,7 +69,7 @@ def _connect(served: Served, workers: Iterable[int]) -> Connection:
     return Connection(connection, pid)
 
 
-def find_client_ports(served: Served, pid: int) -> set[int]:
+def find_client_ports(served: LiveServer, pid: int) -> set[int]:
     """Return the clients' ports of the open connections that a worker has accepted."""
     return {
         one.raddr.port

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.a2a import A2AClient, turn_on_a2a
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.fixture

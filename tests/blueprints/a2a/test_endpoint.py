@@ -18,7 +18,7 @@ from tests.blueprints.support.a2a import HEADERS, A2AClient, build_message, buil
 from tests.blueprints.support.administration import administrator, audited, change, faults, step
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register
 from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 LIST_TASKS = json.dumps(build_request("ListTasks"))
 

@@ -18,7 +18,7 @@ from tests.blueprints.support.a2a import (
     build_message,
     build_request,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 AT_ONCE = {"blocking": False}
 LOOKALIKE = {"role": "ROLE_USER", "state": "x", "parts": [1], "big": 10**30}

@@ -19,7 +19,7 @@ from tests.blueprints.support.a2a import (
 )
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

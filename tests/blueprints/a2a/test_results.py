@@ -19,7 +19,7 @@ from tests.blueprints.support.a2a import (
     get_text,
 )
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 NUMBERS = "[42,1.0,9007199254740993,123456789012345678901234567890,0.10000000000000000001,1E+2,-0]"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante_server.extensions import app_state
 from tests.blueprints.support.a2a import HEADERS, A2AClient, build_request
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def test_endpoint_accepts_a_trailing_slash(client: A2AClient) -> None:

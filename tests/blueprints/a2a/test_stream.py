@@ -28,8 +28,8 @@ from tests.blueprints.support.a2a import (
 )
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, open_world
 
 
 @pytest.fixture(autouse=True)

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import administrator, audited
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -13,8 +13,8 @@ from tests.blueprints.support.administration import (
     step,
 )
 from tests.blueprints.support.asks import settle, start
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -15,7 +15,7 @@ from tests.blueprints.support.administration import (
     faults,
     step,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

@@ -12,7 +12,7 @@ from restante.models.accounts import Client
 from tests.blueprints.admin.test_erasure import world
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.administration import audited, faults
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 __all__ = ["world"]
 PATH = "admin/events/cancel"

@@ -19,7 +19,7 @@ from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.models.auth import Login
 from restante.storage.clock import database_now
 from tests.blueprints.support.administration import administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -26,11 +26,11 @@ from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.mcp import call_tool, send
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_DAY
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.audit import verify
 from tests.support.databases.markers import dump_tables, find_marker
 from tests.support.databases.per_worker import empty_tables
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, open_world, unknown_id, verbs
 
 MARKER = "m4rker"
 WHY = {"reason": "Erasure request 4711."}

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.assignments import assign, settle
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, triager
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 __all__ = ["triager"]
 

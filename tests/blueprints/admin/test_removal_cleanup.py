@@ -12,8 +12,8 @@ from tests.blueprints.support.administration import step
 from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.callbacks import FakeReceiver, registered
 from tests.blueprints.support.route_requests import JWK
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 
 def count_after_two_years(world: World, *tables: Table) -> list[int]:

@@ -11,7 +11,7 @@ from restante.lifecycle import Status
 from restante.quarantine.republish import REMEDIES
 from tests.blueprints.support.administration import audited, faults, step
 from tests.blueprints.support.resources import expire_by_retention
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import ALL, administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

@@ -23,10 +23,10 @@ from tests.blueprints.support.sources import (
     build_source,
     create_sender,
 )
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, World, open_world, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
 NEW_KEY = "a-new-secret-key-that-is-long-enough"

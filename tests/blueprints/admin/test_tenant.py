@@ -8,7 +8,7 @@ import pytest
 
 from restante.ids import Prefix, encode_id
 from tests.blueprints.support.administration import administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

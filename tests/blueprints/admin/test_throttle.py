@@ -9,7 +9,7 @@ import pytest
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, decode_id
 from tests.blueprints.support.administration import administrator, audited, change, faults
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.mark.parametrize(("limit", "claimed"), [(3, 2), (None, 3)])

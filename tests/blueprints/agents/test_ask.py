@@ -23,7 +23,7 @@ from tests.blueprints.support.asks import (
     settle,
     start,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 DAY = 86400

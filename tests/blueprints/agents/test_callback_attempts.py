@@ -13,9 +13,9 @@ from restante.callbacks.secrets import CallbackSecrets
 from restante.models.auth import KeyPurpose
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

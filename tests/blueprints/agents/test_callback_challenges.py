@@ -20,7 +20,7 @@ from tests.blueprints.support.callbacks import (
     registered,
     right,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

@@ -14,7 +14,7 @@ from tests.blueprints.support.callbacks import (
     registered,
     right,
 )
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 NEW_SECRET = "another secret, also of thirty-two bytes"
 

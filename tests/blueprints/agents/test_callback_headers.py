@@ -17,8 +17,8 @@ from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante_server.jobs.callbacks import make_relay
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import URL, http, problem, register, registered
-from tests.blueprints.support.world import World
 from tests.support.serving import SECRET_KEY
+from tests.support.world import World
 
 TOKEN = "Z2F0ZXdheS9wYXNzd29yZA/+=="
 HEADERS = {"Authorization": f"Basic {TOKEN}"}

@@ -8,7 +8,7 @@ from restante.egress.errors import FailureCause
 from restante.egress.policy import Policy, parse_allowlist, parse_own_hosts
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import URL, call_out_to, http, register, registered, right
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 DEMO = Policy(demo_port=8001)
 DEMO_URL = "http://127.0.0.1:8001/hook"

@@ -13,8 +13,8 @@ from restante.egress.errors import FailureCause
 from restante.egress.policy import OwnHosts, Policy
 from restante.models.callbacks import CallbackChallenge
 from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
-from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.test_vectors import CASES, LITERALS, OTHERS, answer_of, verdicts
+from tests.support.world import Caller, World
 
 
 class FirstAddressRefuses(Receiver):

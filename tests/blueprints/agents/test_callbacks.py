@@ -24,7 +24,7 @@ from tests.blueprints.support.callbacks import (
     registered,
     right,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 def test_registration_succeeds_when_receiver_knows_the_secret(

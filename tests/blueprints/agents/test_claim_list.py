@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.context import PAGE_BYTES
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

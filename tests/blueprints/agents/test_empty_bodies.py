@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world, verbs
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 
 def put(caller: Caller, key: str, value: Any, **kwargs: Any) -> Any:

@@ -30,9 +30,9 @@ from restante_agent.resources.base import Call
 from restante_agent.types import MemoryEntry, MemoryWrite
 from restante_agent.worker.journal import Position
 from tests.blueprints.support.sdk_transport import Process, SteppingClient, carry, copy, play
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import empty_tables
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, open_world, verbs
 
 pytestmark = pytest.mark.slow
 

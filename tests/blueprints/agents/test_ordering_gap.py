@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.asks import WHY, run_timers, settle, start
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

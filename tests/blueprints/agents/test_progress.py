@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 STEP = {"step": 3, "payload": [1]}
 

@@ -9,8 +9,8 @@ from werkzeug.test import TestResponse
 
 from restante.context import PAGE_BYTES
 from tests.blueprints.support.assignments import assign
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from restante.notifications.hub import Subscription
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 CLAIM = "A/inbox/claim"
 

@@ -10,9 +10,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.listing import list_entries
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.signer import number, public_jwk
 from tests.support.vectors import rfc9421 as vectors
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

@@ -7,7 +7,7 @@ import gzip
 import orjson
 import pytest
 
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

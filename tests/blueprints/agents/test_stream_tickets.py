@@ -13,8 +13,8 @@ from werkzeug.test import TestResponse
 from restante.models.accounts import Client, GrantedScope
 from restante.models.auth import Credential, RevokedToken, ServerKey
 from restante.models.notifications import SubscribeTicket
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 

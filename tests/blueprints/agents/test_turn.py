@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 KEY = {"Idempotency-Key": "turn-1"}
 

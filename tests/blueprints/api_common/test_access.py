@@ -11,8 +11,8 @@ from blueprints.api_common.auth import RESOURCE_METADATA_PATH, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.config import Settings
 from tests.blueprints.support.route_requests import A2A, token_rules
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, World, unknown_id, verbs
 
 PUBLIC = {
     "/",

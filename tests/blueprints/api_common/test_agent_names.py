@@ -10,7 +10,7 @@ from werkzeug.test import TestResponse
 
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.assignments import settle
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

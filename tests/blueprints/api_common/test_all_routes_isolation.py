@@ -11,7 +11,7 @@ import pytest
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import A2A, CALLS, PATH_IDS, Ids, Route, routes
 from tests.blueprints.support.side_effects import ChangeWatcher, comparable_problem
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.route_requests import CALLS, routes, token_rules
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.slow
 

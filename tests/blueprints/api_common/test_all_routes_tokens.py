@@ -20,7 +20,7 @@ from tests.blueprints.support.route_requests import (
     routes,
 )
 from tests.blueprints.support.side_effects import ChangeWatcher
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.api_common.test_validation import JSON, pointers, publication
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.a2a import turn_on_a2a
 from tests.blueprints.support.route_requests import PROTOCOL_RULES, SOURCE
 from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 SMALL = 64 * 1024
 PAYLOAD = SMALL + 256 * 1024

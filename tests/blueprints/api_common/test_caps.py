@@ -16,9 +16,9 @@ from restante.notifications import waiting
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.waits import replace_waits
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.caps import lower_caps
 from tests.support.paths import ROOT
+from tests.support.world import Caller, World, verbs
 
 NOTE = {"recipients": ["alice"], "project": "main", "type": "note", "payload": {"n": 1}}
 SOURCE = {"project": "main", "recipients": ["alice"], "scheme": "github", "secret": "s" * 32}

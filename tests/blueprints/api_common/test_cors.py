@@ -8,8 +8,8 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.accounts.origins import CACHE_SECONDS
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world, unknown_id, verbs
 
 OURS, THEIRS, UNLISTED = (
     "https://app.example.com",

@@ -14,9 +14,9 @@ from restante.audit.repeats import MAX_ANONYMOUS_ENTRIES
 from restante.errors import Overloaded
 from restante.models.audit import AuditEntry
 from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.audit import verify
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 
 def end_window(world: World) -> None:

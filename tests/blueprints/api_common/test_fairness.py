@@ -22,8 +22,8 @@ from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
 from tests.blueprints.producers.sources.test_providers import post
 from tests.blueprints.support.sources import build_body, create_sender
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture

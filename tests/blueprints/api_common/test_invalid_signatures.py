@@ -14,8 +14,8 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.world import Caller, World, unknown_id
 from tests.support.signer import Signer
+from tests.support.world import Caller, World, unknown_id
 
 
 @pytest.fixture

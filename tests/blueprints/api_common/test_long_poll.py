@@ -21,8 +21,8 @@ from restante.inbox.reading import read
 from restante.models.accounts import GrantedScope
 from restante.models.auth import Credential
 from restante.notifications.hub import Subscription
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

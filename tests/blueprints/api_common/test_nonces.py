@@ -20,7 +20,7 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.all_databases]
 Send = Callable[[bytes], TestResponse]

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.support.databases.per_worker import create_empty
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
 from tests.support.workers import find_client_ports
 
@@ -61,8 +61,8 @@ class Client:
 
 @pytest.fixture
 def served(
-    serve: Callable[..., Served], worker_folder: Path, worker_name: str
-) -> tuple[Served, Client]:
+    serve: Callable[..., LiveServer], worker_folder: Path, worker_name: str
+) -> tuple[LiveServer, Client]:
     url = create_empty("sqlite", f"http_{worker_name}", worker_folder)
     command = RestanteCommand(url)
     command.upgrade()
@@ -91,7 +91,7 @@ UNREADABLE = [
 ]
 
 
-def test_malformed_http_returns_a_problem_response(served: tuple[Served, Client]) -> None:
+def test_malformed_http_returns_a_problem_response(served: tuple[LiveServer, Client]) -> None:
     for sent, status, slug in UNREADABLE:
         with socket.create_connection(("127.0.0.1", served[0].port), timeout=30) as wire:
             wire.sendall(sent)
@@ -110,7 +110,9 @@ def test_malformed_http_returns_a_problem_response(served: tuple[Served, Client]
                 assert wire.recv(1) == b""  # it has hung up
 
 
-def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(served: tuple[Served, Client]) -> None:
+def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(
+    served: tuple[LiveServer, Client],
+) -> None:
     server, client = served
     status, response = client.post("/inbox/claim", iter([b'{"lim', b'it":1}']))
     assert (status, response["events"]) == (200, [])
@@ -132,7 +134,7 @@ def test_chunked_bodies_size_limit_and_long_poll_at_sigterm(served: tuple[Served
     assert (status, response["events"]) == (200, [])
 
 
-def is_listening(server: Served) -> bool:
+def is_listening(server: LiveServer) -> bool:
     """Return whether the worker has accepted a connection."""
     (worker,) = server.worker_pids()
     return bool(find_client_ports(server, worker))

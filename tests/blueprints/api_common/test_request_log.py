@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 PREFLIGHT = {"Origin": "https://app.example", "Access-Control-Request-Method": "POST"}
 

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from blueprints.agents.blueprint import EventConverter
 from restante import __version__
 from restante.errors import Overloaded, RestanteError
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def test_every_response_has_request_id_and_version_headers(world: World, alice: Caller) -> None:

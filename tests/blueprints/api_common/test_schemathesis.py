@@ -19,9 +19,9 @@ from app import create_app
 from blueprints.public.openapi import get_document
 from restante.permissions.scopes import TenantScope
 from restante_server.config import Settings
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import create_with_tables
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, World, open_world, verbs
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,7 @@ LABELS = [
 ]
 
 
-class Served(NamedTuple):
+class LiveServer(NamedTuple):
     """The application, callers and events under test."""
 
     world: World
@@ -49,7 +49,7 @@ class Served(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveServer]:
     """Create an agent with events in several states. Admin routes use a separate tenant."""
     url, engine = create_with_tables(
         "sqlite", "schemathesis", tmp_path_factory.mktemp("schemathesis")
@@ -66,12 +66,12 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         admin = world.service("staff", "admin", list(TenantScope))
         spare = world.service("staff", "spare", [TenantScope.AUDIT_READ])
         administered = world.agent("staff", "administered", verbs("main"))
-        yield Served(world, alice, admin, spare, administered, events)
+        yield LiveServer(world, alice, admin, spare, administered, events)
     engine.dispose()
 
 
 @pytest.fixture(scope="module")
-def schema(served: Served) -> Any:
+def schema(served: LiveServer) -> Any:
     return schemathesis.openapi.from_wsgi("/api/v1/openapi.json", served.world.app)
 
 
@@ -91,7 +91,7 @@ def choose_modes(label: str) -> list[GenerationMode]:
     ("label", "mode"), [(label, mode) for label in LABELS for mode in choose_modes(label)]
 )
 def test_every_response_is_documented(
-    served: Served, schema: Any, label: str, mode: GenerationMode
+    served: LiveServer, schema: Any, label: str, mode: GenerationMode
 ) -> None:
     method, _, path = label.partition(" ")
     operation = schema[path][method]
@@ -140,7 +140,7 @@ def test_is_another_path_matches_only_other_operations() -> None:
     assert not is_another_path(f"{path}/ack", {"agent_id": "a", "event_id": "turn"})
 
 
-def steer(case: Any, served: Served, chance: random.Random) -> None:
+def steer(case: Any, served: LiveServer, chance: random.Random) -> None:
     """Use existing ids most of the time, to get past 404, and disable long polling."""
     if "agent_id" in case.path_parameters and chance.random() < 0.9:
         administered = case.path.startswith("/api/v1/admin/")
@@ -161,7 +161,7 @@ def steer(case: Any, served: Served, chance: random.Random) -> None:
             overrides["wait_seconds"] = 0
 
 
-def test_every_stream_error_is_documented(served: Served) -> None:
+def test_every_stream_error_is_documented(served: LiveServer) -> None:
     """A stream that opens has no end, so requests are made by hand here."""
     world, alice = served.world, served.alice
     claimer = world.agent("acme", "claimer", verbs("main", "claim"))

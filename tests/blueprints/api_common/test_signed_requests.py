@@ -28,8 +28,8 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.signer import Signer, public_jwk
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
 

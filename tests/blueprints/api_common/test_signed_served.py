@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.end_to_end.acceptance.deployment import fetch_token
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.signer import Signer
 from tests.support.waiting import wait_until
 
@@ -54,7 +54,7 @@ class Caller:
 
 
 @pytest.fixture
-def caller(serve: Callable[..., Served], migrated_database_url: str, backend: str) -> Caller:
+def caller(serve: Callable[..., LiveServer], migrated_database_url: str, backend: str) -> Caller:
     command = RestanteCommand(migrated_database_url)
     command.upgrade()
     tenant = command.json("tenant", "create", "acme")["tenant_id"]

@@ -18,7 +18,7 @@ from opentelemetry.trace import SpanKind
 from blueprints.api_common import middleware
 from restante_server import tracing as where
 from restante_server.tracing import make_tracer_provider
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 SENT = f"00-{TRACE}-{SPAN}-01"

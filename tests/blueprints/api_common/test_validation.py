@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import faults
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 JSON = "application/json"
 

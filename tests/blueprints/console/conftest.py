@@ -4,7 +4,7 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.test_csrf import placeholder_url, routes
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 CONSOLE = "console."
 HTML = {"Accept": "text/html"}

@@ -22,8 +22,8 @@ from tests.blueprints.console.test_outages import report
 from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.callbacks import call_out_to, registered
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 
 def list_items(world: World, role: Role = Role.OPERATOR) -> list[tuple[str, str | None]]:

@@ -28,9 +28,9 @@ from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.route_requests import ALL_VERBS
-from tests.blueprints.support.world import World, verbs
 from tests.end_to_end.browser.pages import pages_of
 from tests.support.sample_history import write_sample_history
+from tests.support.world import World, verbs
 
 pytestmark = pytest.mark.quick
 

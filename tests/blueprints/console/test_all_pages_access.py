@@ -14,8 +14,8 @@ from restante.permissions.roles import role_allows
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.side_effects import ChangeWatcher
-from tests.blueprints.support.world import World, unknown_id
 from tests.end_to_end.browser.pages import build_url
+from tests.support.world import World, unknown_id
 
 pytestmark = pytest.mark.slow
 

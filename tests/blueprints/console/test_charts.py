@@ -13,8 +13,8 @@ from restante.reporting.stats.drain import DrainEstimate, Trend
 from restante.reporting.stats.series import RANGES
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 
 def sample(world: World, after_seconds: float = 0) -> None:

@@ -23,8 +23,8 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.blueprints.support.world import World, verbs
 from tests.end_to_end.browser.pages import build_url
+from tests.support.world import World, verbs
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
 CONSOLE = "console."

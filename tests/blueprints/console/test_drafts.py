@@ -10,7 +10,7 @@ from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import read_totals
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
 

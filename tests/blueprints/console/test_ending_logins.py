@@ -20,7 +20,7 @@ from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.test_outages import list_alerts
 from tests.blueprints.console.test_overview import alert_titles
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 ALERT = "A login of alice ends within 7 days"
 ENDED = "A login of alice has ended"

@@ -16,8 +16,8 @@ from restante.models.members import Role
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from tests.blueprints.console.support.browser import Browser, device, signed_in
-from tests.blueprints.support.world import World, unknown_id, verbs
 from tests.support.serving import SECRET_KEY
+from tests.support.world import World, unknown_id, verbs
 
 HTML = {"Accept": "text/html"}
 INTERNAL_STRINGS = (

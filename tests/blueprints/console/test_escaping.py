@@ -19,7 +19,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html import Element, parse
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 ATTACKS = [
     '{"note":"</script><script>alert(1)</script>"}',

@@ -19,7 +19,7 @@ from restante.models.members import Role
 from restante.storage.transaction import RetryTransaction, retry_count
 from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

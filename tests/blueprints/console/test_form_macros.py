@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.blueprints.console.support.html import Element, parse
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 Render = Callable[..., Element]
 

@@ -17,7 +17,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html import parse
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 HTML = {"Accept": "text/html"}
 DEVICE_PAGES = ("/device", "review", "choice", "decided", "unknown code")

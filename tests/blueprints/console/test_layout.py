@@ -12,7 +12,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
 from tests.blueprints.console.test_headers import parse_csp
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 PAGES = (
     "/overview",

@@ -6,7 +6,7 @@ import shlex
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 CRAFTED = "O'Brien'; touch x; '"
 

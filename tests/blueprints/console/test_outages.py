@@ -16,8 +16,8 @@ from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.route_requests import ALL_TENANT
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 REASON = "<img src=x> Usage limit reached"
 OUTAGE = {"reason": REASON}

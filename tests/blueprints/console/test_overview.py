@@ -15,8 +15,8 @@ from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
 from restante.storage.clock import database_now
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 
 def alert_titles(browser: Browser) -> list[str]:

@@ -8,7 +8,7 @@ from restante.models.members import Role
 from restante.reporting.alerts import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.test_overview import alert_titles, figures
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def test_total_is_exact_beyond_the_cap_of_an_inbox(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 
 def test_empty_pages_link_to_their_guide_once(world: World) -> None:

@@ -11,8 +11,8 @@ from restante.ids import Prefix, encode_id
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.html import Element
-from tests.blueprints.support.world import Caller, World
 from tests.support.paths import ROOT
+from tests.support.world import Caller, World
 
 TEMPLATES = ROOT / "templates" / "console"
 FIXED_BY_URL = {

@@ -13,13 +13,13 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from tests.support.databases.per_worker import create_empty
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def served(serve: Callable[..., Served], worker_folder: Path, worker_name: str) -> Served:
+def served(serve: Callable[..., LiveServer], worker_folder: Path, worker_name: str) -> LiveServer:
     url = create_empty("sqlite", f"console_{worker_name}", worker_folder)
     command = RestanteCommand(url)
     command.upgrade()
@@ -32,7 +32,7 @@ CLOSED = 0
 """The status used when the server closes the connection without responding."""
 
 
-def send_raw(served: Served, request: bytes) -> tuple[int, bytes]:
+def send_raw(served: LiveServer, request: bytes) -> tuple[int, bytes]:
     """Send raw bytes and return the status and the whole response."""
     parts = urlsplit(served.url)
     with socket.create_connection((str(parts.hostname), parts.port or 0), timeout=30) as wire:
@@ -45,7 +45,7 @@ def send_raw(served: Served, request: bytes) -> tuple[int, bytes]:
 
 
 def send_request(
-    served: Served, method: str, path: str, body: str | None = None, cookie: str = ""
+    served: LiveServer, method: str, path: str, body: str | None = None, cookie: str = ""
 ) -> tuple[http.client.HTTPResponse, str]:
     connection = http.client.HTTPConnection(urlsplit(served.url).netloc, timeout=30)
     headers = {"Cookie": cookie, "Accept": "text/html"}
@@ -56,7 +56,7 @@ def send_request(
     return response, response.read().decode()
 
 
-def test_sign_in_and_device_page_work_on_a_real_server(served: Served) -> None:
+def test_sign_in_and_device_page_work_on_a_real_server(served: LiveServer) -> None:
     command = served.command
     command.create_project("acme", "main")
     agent = command.create_agent("acme", "dock", grants=("agent:main:read",))
@@ -118,7 +118,7 @@ BROKEN = [
 ]
 
 
-def test_wu_035_045_047_malformed_or_misdirected_requests_are_refused(served: Served) -> None:
+def test_wu_035_045_047_malformed_or_misdirected_requests_are_refused(served: LiveServer) -> None:
     host = urlsplit(served.url).netloc.encode()
     for line, more, expected in BROKEN:
         parts = [line, b"Host: " + host, b"Connection: close", more + b"\r\n"]
@@ -144,7 +144,7 @@ PROXY_HEADERS = [
 ]
 
 
-def test_wu_036_proxy_headers_do_not_change_the_response(served: Served) -> None:
+def test_wu_036_proxy_headers_do_not_change_the_response(served: LiveServer) -> None:
     """The request comes from loopback, like one forwarded by a local proxy."""
     host = urlsplit(served.url).netloc
 

@@ -8,7 +8,7 @@ from blueprints.console.common.forms import NO_REASON
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import REDRIVE
 from tests.blueprints.console.support.browser import add_colleague, audit_entries, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.mark.parametrize("is_alone", [True, False])

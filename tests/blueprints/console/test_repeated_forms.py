@@ -7,8 +7,8 @@ import pytest
 from tests.blueprints.console.support.browser import Browser, actions
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.console.test_csrf import routes
-from tests.blueprints.support.world import World
 from tests.end_to_end.browser.pages import build_url
+from tests.support.world import World
 
 FORMS = (
     ("/projects", "", {"slug": "twice"}),

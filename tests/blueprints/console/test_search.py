@@ -9,7 +9,7 @@ from restante.reporting import event_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 def search(browser: Browser, text: str) -> dict[str, list[str]]:

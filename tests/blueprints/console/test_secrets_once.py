@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.blueprints.console.support.browser import Browser, actions
 from tests.blueprints.console.support.callbacks import make_callback_setup
 from tests.blueprints.support.callbacks import registered
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 CREDENTIAL_CREATED = ("credential.create", "done")
 

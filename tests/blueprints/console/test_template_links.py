@@ -7,8 +7,8 @@ import re
 import pytest
 
 from restante.permissions.roles import Permission
-from tests.blueprints.support.world import World
 from tests.support.paths import ROOT
+from tests.support.world import World
 
 TEMPLATES = ROOT / "templates"
 HARD_CODED_PATH = re.compile(

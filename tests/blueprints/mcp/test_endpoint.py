@@ -22,7 +22,7 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 OLDER = VERSIONS[1:]
 PING = {"jsonrpc": "2.0", "id": 1, "method": "ping"}

@@ -7,7 +7,7 @@ import pytest
 from blueprints.mcp.resources import PENDING_URI
 from tests.blueprints.support.mcp import VERSIONS, send
 from tests.blueprints.support.mcp_model import BLOCK, HOSTILE
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

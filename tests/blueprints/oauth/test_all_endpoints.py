@@ -8,7 +8,7 @@ import pytest
 
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.side_effects import ChangeWatcher
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 FORMS: dict[str, dict[str, str]] = {
     "/oauth/token": {"grant_type": "client_credentials"},

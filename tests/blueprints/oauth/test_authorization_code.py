@@ -21,8 +21,8 @@ from restante.operations.restore import end_logins
 from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world
 
 
 @pytest.fixture

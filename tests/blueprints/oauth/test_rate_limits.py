@@ -22,9 +22,9 @@ from restante.models.members import LinkPurpose, Role
 from restante_server.config import Settings
 from tests.blueprints.console.support.browser import Browser, device, make_member, signed_in
 from tests.blueprints.oauth.forged_tokens import encode
-from tests.blueprints.support.world import World, open_world, unknown_id, verbs
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.serving import SECRET_KEY
+from tests.support.world import World, open_world, unknown_id, verbs
 
 
 @pytest.fixture

@@ -22,8 +22,8 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.oauth.test_authorization_code import get_error, list_tools
 from tests.blueprints.support.browser_logins import REDIRECT_URI, McpClient, serve_document
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world
 
 KEYS_URL = "https://client.example.org/jwks.json"
 SIGNS = {"token_endpoint_auth_method": "private_key_jwt"}

@@ -8,7 +8,7 @@ from restante.errors import Overloaded
 from restante.semaphore import ANONYMOUS
 from restante_server.fairness.scheduler import current_ticket
 from tests.blueprints.oauth.conftest import Server, public_id
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 FORM = {"grant_type": "client_credentials"}
 

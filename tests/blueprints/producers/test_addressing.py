@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from restante.errors import RecipientRefused
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world, verbs
 
 ONCE = {"Idempotency-Key": "once"}
 

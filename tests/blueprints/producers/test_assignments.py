@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.assignments import assign, read, settle
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
 

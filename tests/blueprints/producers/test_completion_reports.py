@@ -8,8 +8,8 @@ import pytest
 
 from restante.inbox.events.json_text import MAX_DEPTH
 from tests.blueprints.support.assignments import settle
-from tests.blueprints.support.world import Caller, World, open_world
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world
 
 pytestmark = pytest.mark.quick
 

@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import select
 
 from restante.models.audit import AuditEntry
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, open_world, verbs
 
 EVENT = {
     "recipients": ["worker"],

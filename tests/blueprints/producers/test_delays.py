@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 LIMIT = 2 * 86_400
 

@@ -9,7 +9,7 @@ import pytest
 
 from restante.inbox.reading import directory
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

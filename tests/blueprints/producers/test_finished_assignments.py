@@ -15,8 +15,8 @@ from restante.models.coordination import (
     AssignmentSticky,
 )
 from tests.blueprints.support.assignments import assign, settle
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture

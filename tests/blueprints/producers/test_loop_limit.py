@@ -9,7 +9,7 @@ import pytest
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.administration import administrator, audited
 from tests.blueprints.support.assignments import assign, read, settle
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture

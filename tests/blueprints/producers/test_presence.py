@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.mark.parametrize("last", [{"delay_seconds": 600}, {"idempotency_key": "k"}], ids=str)

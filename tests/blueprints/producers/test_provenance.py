@@ -11,8 +11,8 @@ from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.inbox import message, producer_of, publish
 from tests.blueprints.api_common.test_validation import JSON, pointers
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

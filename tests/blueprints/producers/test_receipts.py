@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.restante.snapshot import unchanged
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

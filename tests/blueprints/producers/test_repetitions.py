@@ -11,8 +11,8 @@ import pytest
 
 from tests.blueprints.support.asks import ask, run_timers, settle
 from tests.blueprints.support.sources import SECRET, Sender, create_sender
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("database", "stopped_clock")
 Repeat = Callable[[], None]

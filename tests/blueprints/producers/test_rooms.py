@@ -10,9 +10,9 @@ from sqlalchemy import delete
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import GrantedScope
 from restante.operations.restore import restore_rooms
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.factories import set_rules
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, unknown_id, verbs
 
 
 @pytest.fixture

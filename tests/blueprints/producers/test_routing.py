@@ -10,7 +10,7 @@ from sqlalchemy import update
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client
 from tests.blueprints.support.assignments import assign
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 def set_agent(world: World, agent: Caller, **columns: Any) -> None:

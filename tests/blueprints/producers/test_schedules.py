@@ -12,8 +12,8 @@ from restante_agent.types import Event, ScheduleOccurrence
 from restante_agent.types.decoding import decode
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.restante.schedules.helpers import HOURLY, run_job
+from tests.support.world import Caller, World, unknown_id, verbs
 
 EVENT = {"recipients": ["bob"], "project": "main", "type": "tick", "payload": {"n": 1}}
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.api_common.test_validation import pointers, publication
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.administration import faults
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 

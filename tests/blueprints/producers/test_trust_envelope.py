@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.administration import faults
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 FORGED = {"kind": "service", "id": "svc_" + "0" * 32, "name": "root", "signed": True}
 

@@ -18,7 +18,7 @@ from restante.models.notifications import Notification
 from restante.notifications.notify import OUTCOME
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.waits import Waits, replace_waits
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("stopped_clock", "database")
 

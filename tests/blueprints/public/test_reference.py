@@ -7,7 +7,7 @@ from werkzeug.test import TestResponse
 
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.test_headers import parse_csp
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ import gzip
 import pytest
 
 from blueprints.public.static_files import STATIC_ROOT
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.quick
 

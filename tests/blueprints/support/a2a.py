@@ -15,7 +15,7 @@ from werkzeug.test import TestResponse
 
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 Json = dict[str, Any]
 

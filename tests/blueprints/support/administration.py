@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from restante.audit.listing import list_entries
-from tests.blueprints.support.world import Caller, World
 from tests.support.audit import verify
+from tests.support.world import Caller, World
 
 ALL = (
     "tenant:agents:read",

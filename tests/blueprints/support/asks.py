@@ -7,7 +7,7 @@ from typing import Any
 from restante.bulk.runner import run_batch
 from restante.ids import Prefix, parse_id
 from restante.inbox.state import timers
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 WHY = {"reason": "A test."}
 QUESTION = {"type": "question", "text": "Deploy?", "proposal": "Version 4"}

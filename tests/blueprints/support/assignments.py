@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 def assign(by: Caller, *candidates: Caller, **overrides: Any) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support import a2a, mcp
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.route_requests import CALLS, LEAP_DAY, Route
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 SIZE_BYTES = 250_000
 ROWS = 25

@@ -18,8 +18,8 @@ from restante.ids import Prefix, decode_id, encode_id
 from restante.models.auth import Credential
 from restante.storage.clock import database_now
 from tests.blueprints.oauth.forged_tokens import encode, header_of, payload_of, sign_token
-from tests.blueprints.support.world import Caller, World
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, World
 
 
 @dataclass(frozen=True)

@@ -15,8 +15,8 @@ from restante.auth.oauth.login_clients import register_client
 from restante.egress.client import Egress
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.callbacks import http
-from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.canned import PUBLIC, FakeDialer, FakeResolver
+from tests.support.world import Caller, World
 
 REDIRECT_URI = "https://app.example.com/callback"
 LOOPBACK_URI = "http://127.0.0.1/callback"

@@ -16,9 +16,9 @@ from restante.egress.connection import Certificate, Connection, Deadline
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
-from tests.blueprints.support.world import Caller, World
 from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
 from tests.support.serving import SECRET_KEY
+from tests.support.world import Caller, World
 
 SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg="
 URL = "https://hooks.example.com/restante"

@@ -6,7 +6,7 @@ from typing import Any
 
 from werkzeug.test import TestResponse
 
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 MAX_TOOL_LIST_BYTES = 14_000
 

@@ -21,7 +21,7 @@ from tests.blueprints.support.route_requests import (
     Ids,
     Route,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 @dataclass(frozen=True)

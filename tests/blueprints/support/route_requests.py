@@ -13,7 +13,7 @@ from blueprints.api_common.auth import Access, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.blueprints.support.a2a import HEADERS, build_message, build_request
 from tests.blueprints.support.callbacks import SECRET
-from tests.blueprints.support.world import Caller, unknown_id
+from tests.support.world import Caller, unknown_id
 
 ALL_VERBS = [verb.value for verb in ScopeAction]
 ALL_TENANT = [scope.value for scope in TenantScope]

@@ -16,7 +16,7 @@ from restante_agent.memory import MemoryView
 from restante_agent.protocol.session import ApiSession
 from restante_agent.resources.base import Call
 from restante_agent.worker.journal import Position
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 @dataclass

@@ -10,8 +10,8 @@ from typing import Any
 from sqlalchemy import func, select
 
 from restante.models.audit import AuditEntry
-from tests.blueprints.support.world import World
 from tests.restante.snapshot import Rows, changed_rows, snapshot
+from tests.support.world import World
 
 MAY_CHANGE = {"restante_audit_entry", "restante_audit_chain"}
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from werkzeug.test import TestResponse
 
-from tests.blueprints.support.world import Caller
 from tests.support.signer import Signer
+from tests.support.world import Caller
 
 CLAIM = b'{"limit": 1}'
 JSON = {"Content-Type": "application/json"}

@@ -15,7 +15,7 @@ from stripe import WebhookSignature
 from werkzeug.test import TestResponse
 
 from restante.storage.clock import database_now
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 OTHER_SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD"

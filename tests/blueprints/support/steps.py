@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from restante_server.fairness import scheduler
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 STEPS_PER_SECOND = 500_000
 

@@ -11,7 +11,7 @@ from sqlalchemy.pool import QueuePool
 
 from blueprints.api_common import long_polling
 from restante.notifications.hub import Subscription
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 Step = Callable[[], object]
 

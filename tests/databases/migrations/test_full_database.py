@@ -34,9 +34,9 @@ from restante_server.migrate import upgrade
 from tests.blueprints.console.questions.test_default_inbox import find_inbox, log_in
 from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
-from tests.blueprints.support.world import World, open_world
 from tests.end_to_end.browser.pages import pages_of
 from tests.support.factories import AgentInbox, Event, make_tenant
+from tests.support.world import World, open_world
 
 pytestmark = pytest.mark.slow
 

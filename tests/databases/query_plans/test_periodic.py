@@ -34,12 +34,12 @@ from restante_server.jobs import clock, streams
 from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import Runtime
 from restante_server.jobs.stats import record_arrivals
-from tests.blueprints.support.world import World, open_world
 from tests.databases.query_plans.history import add_history
 from tests.support.databases.large_inbox import Amounts, fill
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import Cost, cost_of, cost_of_transactions
 from tests.support.factories import AgentInbox, make_tenant, pass_time
+from tests.support.world import World, open_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 

@@ -13,7 +13,7 @@ from tests.support.processes import Process
 from tests.support.programs.a2a_clients.clients import Json, OfficialClient
 from tests.support.programs.a2a_clients.install import HERE
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
 
@@ -30,7 +30,7 @@ def serve_a2a(folder: Path) -> Iterator[Deployment]:
     """Run a server on SQLite whose agent has A2A turned on."""
     url = f"sqlite:///{folder}/restante.db"
     database = upgraded(url)
-    served = Served(url, log=folder / "serve.log")
+    served = LiveServer(url, log=folder / "serve.log")
     try:
         served.wait_until_ready()
         deployment = Deployment(database, served)

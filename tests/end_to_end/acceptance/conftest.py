@@ -12,9 +12,9 @@ from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from tests.end_to_end.acceptance.deployment import Deployment
-from tests.support.serving import Served, copy_sqlite_template
+from tests.support.serving import LiveServer, copy_sqlite_template
 
-Serve = Callable[..., Served]
+Serve = Callable[..., LiveServer]
 SetUp = Callable[..., Deployment]
 
 

@@ -19,7 +19,7 @@ from restante.accounts.tenants import create_tenant
 from restante.ids import Prefix, encode_id, new_id
 from restante.storage.transaction import Database
 from tests.support.listening import Listener
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 
 def call(
@@ -54,7 +54,7 @@ class Deployment:
     """A new tenant with project `p`, an agent and a producer."""
 
     database: Database
-    served: Served
+    served: LiveServer
     agent: dict[str, Any] = field(init=False)
     producer: dict[str, Any] = field(init=False)
     tokens: dict[str, str] = field(default_factory=dict)

@@ -12,8 +12,8 @@ from typing import Any
 from sqlalchemy import text
 
 from tests.support.databases.per_worker import inspection_engine
-from tests.support.databases.servers import Server, start
-from tests.support.serving import RestanteCommand, Served
+from tests.support.databases.servers import DatabaseServer, start
+from tests.support.serving import LiveServer, RestanteCommand
 
 DATABASE = "restante"
 
@@ -25,8 +25,8 @@ class SystemUnderTest:
     backend: str
     folder: Path
     url: str
-    served: Served
-    server: Server | None
+    served: LiveServer
+    server: DatabaseServer | None
     randomly: random.Random
 
     def kill_web_worker(self) -> str:
@@ -77,7 +77,7 @@ def system(
         wanted = {"RESTANTE_INSTANCE": str(folder / "instance"), **(settings or {})}
         RestanteCommand(url, settings=wanted).upgrade()
         processes = 1 if server is None else workers
-        served = Served(url, log=folder / "serve.log", workers=processes, settings=wanted)
+        served = LiveServer(url, log=folder / "serve.log", workers=processes, settings=wanted)
         served.wait_until_ready()
         yield SystemUnderTest(backend, folder, url, served, server, random.Random(seed))
     finally:

@@ -15,12 +15,12 @@ from restante_agent import Client, Delivery
 from restante_agent.callbacks import Receiver
 from tests.blueprints.support.callbacks import SECRET
 from tests.end_to_end.acceptance.deployment import call, fetch_token
-from tests.support.serving import Served, copy_sqlite_template
+from tests.support.serving import LiveServer, copy_sqlite_template
 from tests.support.waiting import wait_until
 
 
 def test_ctrl_c_repeats_an_open_request_without_using_an_attempt(
-    serve: Callable[..., Served], tmp_path: Path
+    serve: Callable[..., LiveServer], tmp_path: Path
 ) -> None:
     attempts: list[int] = []
     may_finish = Event()

@@ -16,7 +16,7 @@ from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from tests.end_to_end.acceptance.deployment import Deployment, call, fetch_token
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.version_matrix(
     reason="copies an installation between each pair of databases"
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.version_matrix(
 @pytest.mark.timeout(300)
 @pytest.mark.all_databases
 def test_cursors_and_leases_survive_copy(
-    empty_database_url: str, serve: Callable[..., Served], tmp_path: Path
+    empty_database_url: str, serve: Callable[..., LiveServer], tmp_path: Path
 ) -> None:
     old_url = f"sqlite:///{tmp_path / 'mail.db'}"
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}

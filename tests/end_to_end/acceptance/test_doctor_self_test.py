@@ -25,7 +25,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.cli import main
 from tests.support.jobs import make_job
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.long_simulation(
     reason="builds and breaks an installation for each finding"
@@ -82,7 +82,7 @@ def test_healthy_installation_passes_and_keeps_no_rows(
 
 @pytest.mark.all_databases
 def test_concurrent_doctors_beside_a_server_leave_no_rows_or_metrics(
-    migrated_database_url: str, serve: Callable[..., Served], installation: Database
+    migrated_database_url: str, serve: Callable[..., LiveServer], installation: Database
 ) -> None:
     served = serve(migrated_database_url, workers=1)
     runs = [("doctor",), ("doctor", "--url", served.url)] * 2
@@ -173,7 +173,7 @@ def test_wrong_secret_key_fails(command: RestanteCommand) -> None:
 
 
 def test_server_on_another_database_fails_at_the_token(
-    command: RestanteCommand, serve: Callable[..., Served], tmp_path: Path
+    command: RestanteCommand, serve: Callable[..., LiveServer], tmp_path: Path
 ) -> None:
     other = f"sqlite:///{tmp_path}/other.db"
     RestanteCommand(other).upgrade()

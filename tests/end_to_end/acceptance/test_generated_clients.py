@@ -16,7 +16,7 @@ import pytest
 from tests.support.programs import npm
 from tests.support.programs.generated_clients import install
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the API's flow for each client generator"),
@@ -25,7 +25,7 @@ pytestmark = [
 
 
 @pytest.fixture
-def server(serve: Callable[..., Served], tmp_path: Path) -> Served:
+def server(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
     """A demo server. Its OpenAPI document is saved as `openapi.json` in `tmp_path`."""
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     served = serve(f"sqlite:///{tmp_path / 'demo.db'}", settings=settings, demo=True)
@@ -45,7 +45,7 @@ def run(folder: Path, *argv: str | Path, **variables: str) -> str:
     return result.stdout
 
 
-def test_generated_python_client_is_complete_and_works(server: Served, tmp_path: Path) -> None:
+def test_generated_python_client_is_complete_and_works(server: LiveServer, tmp_path: Path) -> None:
     python = skip_if_unavailable(install.install_python_generator)
     # The generator formats its output with the ruff of its own environment.
     path = f"{python.parent}{os.pathsep}{os.environ['PATH']}"
@@ -69,7 +69,7 @@ def test_generated_python_client_is_complete_and_works(server: Served, tmp_path:
     assert output == "completed\n"
 
 
-def test_generated_typescript_client_compiles_and_works(server: Served, tmp_path: Path) -> None:
+def test_generated_typescript_client_compiles_and_works(server: LiveServer, tmp_path: Path) -> None:
     node, modules = (
         skip_if_unavailable(npm.node),
         skip_if_unavailable(install.install_typescript_generator),

@@ -10,9 +10,9 @@ from werkzeug.serving import make_server
 
 from tests.blueprints.support.asks import settle
 from tests.blueprints.support.sources import SECRET, create_sender
-from tests.blueprints.support.world import open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.programs.gitea import API, run_gitea
+from tests.support.world import open_world, verbs
 
 pytestmark = pytest.mark.long_simulation(reason="lets a comment loop run on Gitea until it stops")
 

@@ -27,14 +27,14 @@ from restante.models.auth import ServerKey
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
-from tests.blueprints.support.world import World, open_world, verbs
 from tests.support.processes import die_with_parent
 from tests.support.programs import mcp_remote
 from tests.support.programs.mcp_clients import launch
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.scripted_model import Script, scripted_model
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
+from tests.support.world import World, open_world, verbs
 
 # Fixtures download the clients on a fresh machine, so only the test's body is timed.
 pytestmark = [
@@ -53,14 +53,14 @@ def program(request: pytest.FixtureRequest) -> Path:
 
 
 @pytest.fixture
-def served(serve: Callable[..., Served], tmp_path: Path) -> Served:
+def served(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     RestanteCommand(url).upgrade()
     return serve(url)
 
 
 @pytest.fixture
-def world(served: Served) -> Iterator[World]:
+def world(served: LiveServer) -> Iterator[World]:
     with open_world(served.database_url, {"public_url": served.url}) as opened:
         yield opened
 
@@ -116,7 +116,7 @@ def node_modules() -> Path:
 
 
 def test_clients_register_themselves_and_call_a_tool(
-    served: Served, world: World, node_modules: Path, tmp_path: Path
+    served: LiveServer, world: World, node_modules: Path, tmp_path: Path
 ) -> None:
     agent, log = world.agent("acme", "laptop", verbs("main")), tmp_path / "log"
     world.agent("acme", "reviewer", verbs("main"))
@@ -141,7 +141,7 @@ def test_clients_register_themselves_and_call_a_tool(
 
 @pytest.mark.parametrize("identity", ["document", "registered"])
 def test_client_logs_in_and_handles_an_event(
-    served: Served, world: World, program: Path, identity: str, tmp_path: Path
+    served: LiveServer, world: World, program: Path, identity: str, tmp_path: Path
 ) -> None:
     agent = world.agent("acme", "laptop", verbs("main"))
     (event,) = agent.publish(agent)

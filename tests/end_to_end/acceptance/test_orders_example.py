@@ -26,7 +26,7 @@ from restante_agent import Agent, Client
 from tests.end_to_end.acceptance.conftest import SetUp
 from tests.end_to_end.acceptance.deployment import Deployment
 from tests.support.paths import ROOT
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 pytestmark = pytest.mark.long_simulation(reason="plays a shop with two agents")
 
@@ -84,7 +84,7 @@ class OrdersExample:
 @pytest.fixture
 def example(deploy: SetUp, backend: str, tmp_path: Path) -> Iterator[OrdersExample]:
     made = deploy()
-    served: Served = made.served
+    served: LiveServer = made.served
     made.database.run(lambda s: create_project(s, made._tenant.id, "shop"))
     url = make_url(served.database_url)
     if backend != "sqlite":

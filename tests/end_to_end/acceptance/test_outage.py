@@ -10,7 +10,7 @@ import pytest
 from tests.end_to_end.acceptance.conftest import Serve, upgraded
 from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.support.databases import servers
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 from tests.support.programs.unavailable import Unavailable
 from tests.support.waiting import wait_until
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.long_simulation(reason="plays a database outage under o
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
+def server(tmp_path: Path) -> Iterator[DatabaseServer]:
     """Start a MariaDB to kill. It is durable, because lost commits would keep the server unready."""
     try:
         one = servers.start("mariadb", tmp_path / "mariadb")
@@ -29,7 +29,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
 
 
 def test_notifications_resume_after_database_outage(
-    server: Server, serve: Serve, tmp_path: Path
+    server: DatabaseServer, serve: Serve, tmp_path: Path
 ) -> None:
     url = server.create_database("restante")
     settings = {

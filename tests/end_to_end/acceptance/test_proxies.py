@@ -28,7 +28,7 @@ from tests.support.listening import Listener
 from tests.support.ports import free_port
 from tests.support.programs.octokit import sign_with_octokit
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.version_matrix(reason="repeats each check for four reverse proxies")
@@ -163,7 +163,7 @@ def server_and_port(
         "RESTANTE_TRUSTED_PROXIES": "1",
         "RESTANTE_PUBLIC_URL": f"https://localhost:{port}",
     }
-    served = Served(url, log=folder / "log", settings=settings)
+    served = LiveServer(url, log=folder / "log", settings=settings)
     try:
         served.wait_until_ready()
         one = Deployment(upgraded(url), served)

@@ -22,7 +22,7 @@ from restante.storage.transaction import Database
 from tests.end_to_end.acceptance.conftest import upgraded
 from tests.end_to_end.acceptance.deployment import Deployment, call, fetch_token
 from tests.support.databases.per_worker import create_empty
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 from tests.support.workers import Connection, connect_to_each
 
@@ -34,7 +34,7 @@ class Nodes:
     """Servers on one database, each with a run folder of its own, as on hosts of their own."""
 
     database: Database
-    served: list[Served]
+    served: list[LiveServer]
 
     def connections(self) -> list[Connection]:
         """One to each worker of each node."""
@@ -80,7 +80,7 @@ def nodes(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Nodes
         if public_url:
             settings["RESTANTE_PUBLIC_URL"] = public_url
         log = worker_folder / f"nodes-{backend}-{node}.log"
-        cluster.served.append(Served(url, log=log, workers=number, settings=settings))
+        cluster.served.append(LiveServer(url, log=log, workers=number, settings=settings))
         public_url = cluster.served[0].url
         cluster.served[-1].wait_until_ready()
     yield cluster

@@ -26,7 +26,7 @@ from restante.storage.transaction import Database
 from tests.blueprints.api_common.test_signed_served import Caller
 from tests.end_to_end.acceptance.conftest import upgraded
 from tests.end_to_end.acceptance.deployment import call, fetch_token
-from tests.support.serving import SECRET_KEY, RestanteCommand, Served
+from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand
 from tests.support.signer import Signer
 
 pytestmark = pytest.mark.long_simulation(reason="plays a key rotation through several restarts")
@@ -66,7 +66,7 @@ class Browser:
 class SignedTenant:
     """A tenant that requires signatures, with credentials that depend on the secret key."""
 
-    served: Served
+    served: LiveServer
     database: Database
     agent: dict[str, Any]
     caller: Caller = field(init=False)
@@ -130,7 +130,7 @@ class SignedTenant:
 
 @pytest.fixture
 def signed_tenant(
-    serve: Callable[..., Served], migrated_database_url: str, backend: str
+    serve: Callable[..., LiveServer], migrated_database_url: str, backend: str
 ) -> SignedTenant:
     database = upgraded(migrated_database_url)
     command = RestanteCommand(migrated_database_url)

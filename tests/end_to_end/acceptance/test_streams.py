@@ -15,7 +15,7 @@ from restante.storage.transaction import Database
 from tests.end_to_end.acceptance.conftest import Serve, SetUp, upgraded
 from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.support.databases.per_worker import create_empty
-from tests.support.serving import RestanteProcess, Served, environment
+from tests.support.serving import LiveServer, RestanteProcess, environment
 from tests.support.waiting import wait_until
 
 METRIC_NAMES = {
@@ -50,11 +50,11 @@ def short_folder() -> Iterator[Path]:
 @pytest.fixture(scope="module")
 def served(
     backend: str, worker_folder: Path, worker_name: str
-) -> Iterator[tuple[Database, Served]]:
+) -> Iterator[tuple[Database, LiveServer]]:
     """A shared server with default settings, and two workers except on SQLite."""
     url = create_empty(backend, f"restante_{worker_name}_streams", worker_folder)
     database = upgraded(url)
-    one = Served(
+    one = LiveServer(
         url,
         log=worker_folder / "streams.log",
         workers=1 if backend == "sqlite" else 2,
@@ -67,7 +67,7 @@ def served(
 
 
 @pytest.fixture
-def deployment(served: tuple[Database, Served]) -> Iterator[Deployment]:
+def deployment(served: tuple[Database, LiveServer]) -> Iterator[Deployment]:
     """A new tenant on the shared server."""
     created = Deployment(*served)
     yield created
@@ -283,7 +283,7 @@ def test_metrics_are_aggregated_across_workers(deployment: Deployment) -> None:
     wait_until(lambda: sampled in read_metrics(deployment.served), "a sample")
 
 
-def read_metrics(served: Served) -> dict[str, float]:
+def read_metrics(served: LiveServer) -> dict[str, float]:
     """Return the values from /metrics. A series counts as 0 until a worker has first written it."""
     with urllib.request.urlopen(f"{served.url}/metrics") as response:
         lines: list[str] = response.read().decode().splitlines()

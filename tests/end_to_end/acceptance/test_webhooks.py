@@ -26,10 +26,10 @@ from tests.end_to_end.acceptance.verifiers import (
 )
 from tests.restante.egress.servers import Server, serving
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
 
-Serve = Callable[..., Served]
+Serve = Callable[..., LiveServer]
 NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode()
 GRANTS = tuple(f"agent:main:{verb}" for verb in ("read", "claim", "callback"))
 

@@ -10,17 +10,17 @@ from sqlalchemy import Engine
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
-from tests.blueprints.support.world import open_world
 from tests.end_to_end.attacks.http_client import new_address
 from tests.end_to_end.attacks.target_server import Attacker, TargetServer, Tenant
 from tests.support.databases.per_worker import create_migrated, empty_tables
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
+from tests.support.world import open_world
 
 
 @pytest.fixture(scope="package")
-def real_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Served]:
+def real_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[LiveServer]:
     """Start one `restante serve` for all attacks that need it."""
-    served = Served(
+    served = LiveServer(
         create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder),
         log=worker_folder / f"attacks-{backend}.log",
         workers=1 if backend == "sqlite" else 2,

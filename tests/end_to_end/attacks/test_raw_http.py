@@ -10,7 +10,7 @@ import pytest
 from tests.end_to_end.attacks.target_server import Attacker
 from tests.simulations.fuzz import raw_http
 from tests.simulations.fuzz.raw_http import MIB, REJECTED, RawClient
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 SLOW = 60
 EVENTS = "/api/v1/events"
@@ -23,7 +23,7 @@ def publisher(alice: Attacker) -> Attacker:
 
 
 @pytest.fixture
-def raw_client(publisher: Attacker, real_server: Served) -> RawClient:
+def raw_client(publisher: Attacker, real_server: LiveServer) -> RawClient:
     return RawClient("127.0.0.1", real_server.port, publisher.token)
 
 

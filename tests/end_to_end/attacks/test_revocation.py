@@ -10,7 +10,7 @@ from tests.end_to_end.attacks.clients import register_key
 from tests.end_to_end.attacks.http_client import Response, basic, bearer, new_address
 from tests.end_to_end.attacks.logins import log_in, refresh
 from tests.end_to_end.attacks.target_server import Attacker, Tenant
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("backend")
@@ -176,7 +176,7 @@ def test_jo_100_inactive_tokens_get_identical_responses(
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
 def test_jo_101_methods_other_than_post_return_405(
-    alice: Attacker, method: str, real_server: Served
+    alice: Attacker, method: str, real_server: LiveServer
 ) -> None:
     for name in ("introspect", "revoke", "device_authorization"):
         response = alice.http.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.end_to_end.attacks.http_client import FORM, bearer
 from tests.end_to_end.attacks.target_server import Attacker, Tenant, unknown_id
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 
 def test_jo_033_missing_scope_returns_403(acme: Tenant) -> None:
@@ -98,7 +98,7 @@ def test_jo_038_missing_credentials_return_401(alice: Attacker) -> None:
 
 
 def test_jo_039_token_in_query_is_ignored_and_not_logged(
-    alice: Attacker, real_server: Served
+    alice: Attacker, real_server: LiveServer
 ) -> None:
     path = f"A/inbox/stats?access_token={alice.token}"
     response = alice.call("GET", path, fields={})

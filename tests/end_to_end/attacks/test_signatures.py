@@ -22,7 +22,7 @@ from tests.end_to_end.attacks.signers import (
     signing,
 )
 from tests.end_to_end.attacks.target_server import Attacker, unknown_id
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 from tests.support.signer import COMPONENTS, b64, public_jwk
 from tests.support.waiting import wait_until
 
@@ -115,7 +115,7 @@ def test_jo_108_duplicate_signature_headers_are_rejected(dora: Signing) -> None:
     assert status_of(dora) == "pending"
 
 
-def test_jo_109_replayed_nonce_is_rejected(dora: Signing, real_server: Served) -> None:
+def test_jo_109_replayed_nonce_is_rejected(dora: Signing, real_server: LiveServer) -> None:
     """Only one of many concurrent copies takes effect, and nonces survive a restart."""
     fields = dora.fields("POST", "A/inbox/claim", CLAIM)
     with ThreadPoolExecutor(COPIES) as pool:

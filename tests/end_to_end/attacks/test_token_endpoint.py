@@ -10,7 +10,7 @@ import pytest
 from restante.auth.rate_limits import MAX_FAILURES
 from tests.end_to_end.attacks.http_client import FORM, Response, basic
 from tests.end_to_end.attacks.target_server import Attacker, Tenant, unknown_id
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 pytestmark = pytest.mark.usefixtures("backend")
 
@@ -24,7 +24,7 @@ def body(alice: Attacker, content: str, **fields: str) -> Response:
     return alice.http.send("POST", TOKEN, given, content.encode())
 
 
-def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: Served) -> None:
+def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: LiveServer) -> None:
     query = urlencode({"client_id": alice.id, "client_secret": alice.secret})
     response = alice.http.form(f"{TOKEN}?{query}", **PLAIN)
     assert response.error == "400 invalid_request"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 CORRELATION_ID = "shipment-4711"
 TRACE = """Traceback (most recent call last):

@@ -32,11 +32,11 @@ from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
 from tests.blueprints.console.support.questions import ask, ask_about_call
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
-from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.end_to_end.browser.seeded_conversation import add_conversation
 from tests.support.ports import free_port
 from tests.support.sample_history import write_sample_history
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.world import ALL_VERBS, Caller, World, open_world, verbs
 
 TENANT = "Alder Freight"
 COOKIE = "restante-session"
@@ -63,7 +63,7 @@ class SeededServer:
     """The seeded server. `ids` holds sample IDs by URL variable name."""
 
     world: World
-    served: Served = field(init=False)
+    served: LiveServer = field(init=False)
     members: dict[Role, Member] = field(default_factory=dict)
     agents: dict[str, Caller] = field(default_factory=dict)
     ids: dict[str, str] = field(default_factory=dict)
@@ -111,7 +111,7 @@ def seeded_server(
         if full:
             _fill(one, poison)
         # Start the server last, or its sampler would race with the seeded history.
-        one.served = Served(url, log=folder / "serve.log", port=port, settings=settings)
+        one.served = LiveServer(url, log=folder / "serve.log", port=port, settings=settings)
         try:
             one.served.wait_until_ready()
             yield one

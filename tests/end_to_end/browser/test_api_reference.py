@@ -14,7 +14,7 @@ from tests.end_to_end.browser.test_console_pages import overflow_pixels
 from tests.support.programs import axe_core
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 pytestmark = [
     pytest.mark.version_matrix(reason="renders the whole API for each language, theme and width"),
@@ -26,13 +26,13 @@ REPORT_VIOLATIONS = """document.addEventListener("securitypolicyviolation",
 
 
 @pytest.fixture
-def server(serve: Callable[..., Served], tmp_path: Path) -> Served:
+def server(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     return serve(f"sqlite:///{tmp_path / 'demo.db'}", settings=settings, demo=True)
 
 
 @pytest.fixture
-def page(browser: Browser, server: Served) -> Iterator[Page]:
+def page(browser: Browser, server: LiveServer) -> Iterator[Page]:
     """A page that fails the test on a console error, a CSP violation or a foreign request.
 
     It opens the server as `localhost`, so that the server's public URL is a foreign origin too.
@@ -70,7 +70,7 @@ def test_deep_link_shows_samples_in_three_languages(page: Page) -> None:
         expect(section).to_contain_text(sample)
 
 
-def test_demo_agent_gets_a_token_and_claims_its_event(page: Page, server: Served) -> None:
+def test_demo_agent_gets_a_token_and_claims_its_event(page: Page, server: LiveServer) -> None:
     agent_id, secret = server.demo_credentials("agent")
     page.goto("/api/docs")
     page.get_by_role("combobox", name="Client ID").fill(agent_id)

@@ -11,14 +11,14 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.end_to_end.browser.test_device_page import assert_fits_screen, page, served
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 __all__ = ["page", "served"]
 pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture
-def client_port(served: Served) -> Iterator[int]:
+def client_port(served: LiveServer) -> Iterator[int]:
     """Run a client on another site. Its callback redirects once more, to a third origin."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -40,7 +40,7 @@ def client_port(served: Served) -> Iterator[int]:
 
 
 def test_admin_signs_in_approves_and_returns_to_the_client(
-    served: Served, page: Page, client_port: int
+    served: LiveServer, page: Page, client_port: int
 ) -> None:
     command = served.command
     options = ("--name", "Assistant", "--redirect-uri", "http://localhost/callback")

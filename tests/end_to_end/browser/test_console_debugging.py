@@ -14,7 +14,6 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.models.members import Role
 from restante_agent import Agent, Delivery
-from tests.blueprints.support.world import Caller, verbs
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.sdk.python.agents import running
 from tests.sdk.python.real_server import Account
@@ -22,6 +21,7 @@ from tests.support.databases.per_worker import create_empty
 from tests.support.programs.axe_core import found_by, script
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.world import Caller, verbs
 
 pytestmark = [
     pytest.mark.long_simulation(reason="plays failing agents and their conversations"),

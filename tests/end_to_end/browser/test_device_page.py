@@ -13,13 +13,13 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.support.programs.chromium import STEP_MILLISECONDS
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture
-def served(serve: Callable[..., Served], tmp_path: Path) -> Served:
+def served(serve: Callable[..., LiveServer], tmp_path: Path) -> LiveServer:
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     command = RestanteCommand(url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
     command.upgrade()
@@ -42,7 +42,7 @@ def page(browser: Browser) -> Iterator[Page]:
     assert not [text for text in received if "Content Security Policy" in text]
 
 
-def start_device_login(served: Served) -> dict[str, Any]:
+def start_device_login(served: LiveServer) -> dict[str, Any]:
     """Start a device login without an agent ID and return the response."""
     form = urlencode({"client_id": "restante-agent"}).encode()
     with urllib.request.urlopen(f"{served.url}/oauth/device_authorization", form) as response:
@@ -55,7 +55,7 @@ def assert_fits_screen(page: Page) -> None:
     assert page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
-def test_device_can_be_approved_on_phone_without_javascript(served: Served, page: Page) -> None:
+def test_device_can_be_approved_on_phone_without_javascript(served: LiveServer, page: Page) -> None:
     device = start_device_login(served)
     link = served.command.json(
         "member",
@@ -96,7 +96,7 @@ def test_device_can_be_approved_on_phone_without_javascript(served: Served, page
     assert_fits_screen(page)
 
 
-def test_wu_025_back_after_sign_out_shows_no_private_data(served: Served, page: Page) -> None:
+def test_wu_025_back_after_sign_out_shows_no_private_data(served: LiveServer, page: Page) -> None:
     link = served.command.json(
         "member",
         "invite",

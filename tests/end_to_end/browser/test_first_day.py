@@ -33,7 +33,7 @@ from tests.support.databases.per_worker import create_empty
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.chromium import STEP_MILLISECONDS
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.timeout(400)
 HOUR = timedelta(hours=1)
@@ -69,7 +69,7 @@ def endpoint(tmp_path: Path) -> Iterator[Server]:
 
 
 @pytest.fixture
-def server(endpoint: Server, tmp_path: Path, worker_name: str) -> Iterator[Served]:
+def server(endpoint: Server, tmp_path: Path, worker_name: str) -> Iterator[LiveServer]:
     """Serve one empty tenant at a URL with a host name, which passkeys need."""
     url, port = create_empty("sqlite", f"restante_{worker_name}_first_day", tmp_path), free_port()
     settings = {
@@ -81,7 +81,7 @@ def server(endpoint: Server, tmp_path: Path, worker_name: str) -> Iterator[Serve
     command = RestanteCommand(url, settings=settings)
     command.upgrade()
     command.text("tenant", "create", "acme")
-    served = Served(url, log=tmp_path / "serve.log", port=port, settings=settings)
+    served = LiveServer(url, log=tmp_path / "serve.log", port=port, settings=settings)
     try:
         served.wait_until_ready()
         yield served
@@ -90,7 +90,7 @@ def server(endpoint: Server, tmp_path: Path, worker_name: str) -> Iterator[Serve
 
 
 @pytest.fixture
-def database(server: Served) -> Iterator[Database]:
+def database(server: LiveServer) -> Iterator[Database]:
     """Open the server's database, which the test uses only to let time pass."""
     engine = make_engine(server.database_url, busy_seconds=10)
     yield Database(engine)
@@ -182,7 +182,7 @@ def register_callback(variables: dict[str, str], endpoint: Server, folder: Path)
 
 
 def test_admin_needs_no_server_command_after_the_first_link(
-    page: Page, server: Served, database: Database, endpoint: Server, tmp_path: Path
+    page: Page, server: LiveServer, database: Database, endpoint: Server, tmp_path: Path
 ) -> None:
     invite = "member invite --tenant acme --role tenant_admin --email admin@example.com"
     page.goto(server.command.json(*invite.split())["url"])

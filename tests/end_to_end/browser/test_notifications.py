@@ -14,7 +14,7 @@ from tests.support.programs.axe_core import script
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.ntfy import run_ntfy
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a real ntfy server")
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.long_simulation(reason="plays the whole setup with a re
 def test_member_sets_up_a_protected_ntfy_topic(
     browser: Browser,
     migrated_on: Callable[[str], str],
-    serve: Callable[..., Served],
+    serve: Callable[..., LiveServer],
     tmp_path: Path,
 ) -> None:
     database_url = migrated_on("sqlite")

@@ -11,11 +11,11 @@ from playwright.sync_api import Browser, Page, expect
 from restante.models.members import Role
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.world import verbs
 from tests.end_to_end.browser.seeded_server import TENANT, ask_about_review, seeded_server
 from tests.support.programs.axe_core import found_by, script
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.unavailable import skip_if_unavailable
+from tests.support.world import verbs
 
 WIDTH, HEIGHT = 390, 844
 

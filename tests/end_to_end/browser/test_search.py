@@ -6,9 +6,9 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, expect
 
-from tests.blueprints.support.world import verbs
 from tests.end_to_end.browser.seeded_server import TENANT, seeded_server
 from tests.support.programs.chromium import STEP_MILLISECONDS
+from tests.support.world import verbs
 
 
 def test_suggestions_and_chips_lead_to_the_event(browser: Browser, tmp_path: Path) -> None:

@@ -17,13 +17,13 @@ from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.programs.chromium import STEP_MILLISECONDS
 from tests.support.programs.gitea import OWNER, PASSWORD, Gitea, run_gitea
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = [
     pytest.mark.version_matrix(reason="repeats the sign-in for each identity provider"),
     pytest.mark.timeout(400),
 ]
-Serve = Callable[..., Served]
+Serve = Callable[..., LiveServer]
 
 
 def read_recipe() -> dict[str, str]:
@@ -48,7 +48,7 @@ def gitea(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gitea]:
 def serve(gitea: Gitea, tmp_path: Path) -> Iterator[Serve]:
     """Return a function that starts a server with the recipe's settings and any changes."""
 
-    def start(**changes: str) -> Served:
+    def start(**changes: str) -> LiveServer:
         port, database = free_port(), f"sqlite:///{tmp_path / 'restante.db'}"
         application = gitea.call(
             "POST",
@@ -69,7 +69,7 @@ def serve(gitea: Gitea, tmp_path: Path) -> Iterator[Serve]:
         command = RestanteCommand(database, settings=settings)
         command.upgrade()
         command.create_project(command.create_tenant("demo"), "main")
-        served = Served(database, log=tmp_path / "serve.log", port=port, settings=settings)
+        served = LiveServer(database, log=tmp_path / "serve.log", port=port, settings=settings)
         stack.callback(served.process.kill_group)
         served.wait_until_ready()
         return served
@@ -78,7 +78,7 @@ def serve(gitea: Gitea, tmp_path: Path) -> Iterator[Serve]:
         yield start
 
 
-def open_console(browser: Browser, served: Served, path: str) -> Page:
+def open_console(browser: Browser, served: LiveServer, path: str) -> Page:
     """Open a page in a browser profile that has no cookies."""
     context = browser.new_context(base_url=served.url.replace("127.0.0.1", "localhost"))
     context.set_default_timeout(STEP_MILLISECONDS)
@@ -96,7 +96,7 @@ def sign_in(page: Page, user: str) -> None:
     page.wait_for_url("http://localhost:*/**")
 
 
-def end_sudo_mode(served: Served) -> None:
+def end_sudo_mode(served: LiveServer) -> None:
     with create_engine(served.database_url, poolclass=NullPool).begin() as connection:
         connection.execute(update(MemberSession).values(sudo_at=None))
 

@@ -18,7 +18,7 @@ from tests.support.programs.identity_providers import (
     start_npm_provider,
 )
 from tests.support.programs.unavailable import skip_if_unavailable
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 PEOPLE = [
     {"sub": "ops", "email": "ops@example.com", "email_verified": True},
@@ -78,7 +78,7 @@ def port() -> int:
 
 
 @pytest.fixture
-def served(provider: RunningProvider, port: int, tmp_path: Path) -> Iterator[Served]:
+def served(provider: RunningProvider, port: int, tmp_path: Path) -> Iterator[LiveServer]:
     """A console that trusts the provider; ops@example.com and unverified@example.com are invited."""
     url = f"sqlite:///{tmp_path / 'mail.db'}"
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance"), **provider.settings}
@@ -88,7 +88,7 @@ def served(provider: RunningProvider, port: int, tmp_path: Path) -> Iterator[Ser
     for name in ("ops", "unverified"):
         words = ("--tenant", "acme", "--email", f"{name}@example.com", "--role", "tenant_admin")
         command.json("member", "invite", *words)
-    made = Served(url, log=tmp_path / "serve.log", port=port, settings=settings)
+    made = LiveServer(url, log=tmp_path / "serve.log", port=port, settings=settings)
     made.wait_until_ready()
     yield made
     made.process.kill_group()
@@ -116,7 +116,7 @@ def visit(browser: Browser) -> Iterator[Callable[[], Page]]:
     assert not broken
 
 
-def begin(page: Page, served: Served) -> None:
+def begin(page: Page, served: LiveServer) -> None:
     page.goto(f"{served.url}/device")
     page.get_by_role("button", name=re.compile("^Sign in with 127")).click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
@@ -124,7 +124,7 @@ def begin(page: Page, served: Served) -> None:
 
 def test_sign_in_reauthenticate_and_sign_out(
     visit: Callable[[], Page],
-    served: Served,
+    served: LiveServer,
     provider_driver: AtNpm | AtMock,
 ) -> None:
     page = visit()
@@ -164,7 +164,7 @@ def test_sign_in_reauthenticate_and_sign_out(
 )
 def test_rejected_user_sees_their_email_and_can_switch_account(
     visit: Callable[[], Page],
-    served: Served,
+    served: LiveServer,
     provider_driver: AtNpm | AtMock,
     name: str,
     heading: str,

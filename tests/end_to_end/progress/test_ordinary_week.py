@@ -27,9 +27,9 @@ from tests.blueprints.console.support.browser import make_member
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.asks import QUESTION, ask, settle
 from tests.blueprints.support.sources import SECRET, Sender, build_body, create_sender
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, open_world, verbs
 
 Event = dict[str, Any]
 DAYS, BUSY_DAY = 7, 2

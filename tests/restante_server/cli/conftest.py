@@ -15,8 +15,8 @@ from sqlalchemy import select
 from restante.models.audit import AuditEntry
 from restante.operations import epochs
 from restante_server.cli.main import main
-from tests.blueprints.support.world import World, open_world
 from tests.support.serving import SECRET_KEY
+from tests.support.world import World, open_world
 
 
 @dataclass

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.support.world import verbs
 from tests.restante_server.cli.conftest import Cli
+from tests.support.world import verbs
 
 
 def accepts_secret(cli: Cli, client_id: str, secret: str) -> bool:

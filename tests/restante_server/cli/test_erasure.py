@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.assignments import assign, read
-from tests.blueprints.support.world import verbs
 from tests.restante_server.cli.conftest import Cli
 from tests.support.databases.markers import find_marker
+from tests.support.world import verbs
 
 pytestmark = pytest.mark.quick
 

@@ -10,8 +10,8 @@ import pytest
 
 from restante_server.cli import if_missing, sources
 from restante_server.cli.main import main
-from tests.blueprints.support.world import verbs
 from tests.restante_server.cli.conftest import Cli
+from tests.support.world import verbs
 
 pytestmark = pytest.mark.quick
 

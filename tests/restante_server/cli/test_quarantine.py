@@ -11,8 +11,8 @@ from restante.models.accounts import Tenant
 from restante.quarantine import selection
 from restante_server.cli import jobs
 from restante_server.cli.transactions import open_database
-from tests.blueprints.support.world import Caller, verbs
 from tests.restante_server.cli.conftest import Cli
+from tests.support.world import Caller, verbs
 
 HOSTILE = "\N{RIGHT-TO-LEFT OVERRIDE}\nevt_forged"
 

@@ -19,8 +19,8 @@ from restante_server.cli.main import main
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import load_settings
 from tests.blueprints.console.support.publishing import deliver
-from tests.blueprints.support.world import World, open_world, verbs
 from tests.support.serving import RestanteCommand
+from tests.support.world import World, open_world, verbs
 
 pytestmark = pytest.mark.slow
 

@@ -7,9 +7,9 @@ from sqlalchemy import select
 from restante.models.audit import AuditEntry
 from restante.models.policies import POLICIES
 from tests.blueprints.support.sources import build_body, create_sender
-from tests.blueprints.support.world import verbs
 from tests.restante.operations.full_tenant import dump
 from tests.restante_server.cli.conftest import Cli
+from tests.support.world import verbs
 
 
 def test_suspend_and_resume_can_be_repeated_and_are_audited(cli: Cli) -> None:

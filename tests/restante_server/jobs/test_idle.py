@@ -39,7 +39,6 @@ from restante_server.jobs.base import log
 from restante_server.jobs.runtime import Runtime
 from restante_server.streams import Stream
 from tests.blueprints.support.callbacks import http
-from tests.blueprints.support.world import open_world
 from tests.restante.callbacks.fakes import VERBS, Hooks
 from tests.restante.member_notifications.test_notifier import Team
 from tests.restante.schedules.helpers import add_schedule
@@ -48,6 +47,7 @@ from tests.support.factories import AgentInbox
 from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY, scratch
 from tests.support.simulated_time import SimulatedTime
+from tests.support.world import open_world
 
 SETTLE_SECONDS = 3
 BUDGETS = {

@@ -23,7 +23,7 @@ from restante_agent import AsyncClient, Client
 from restante_agent._internal.http import Request, parse_json_body
 from restante_agent.resources.base import Call
 from tests.support.processes import Process
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 COMMAND = [sys.executable, "-m", "restante_agent"]
 PROJECT = "demo"
@@ -85,7 +85,7 @@ class Server:
     def __init__(self, folder: Path, **settings: str) -> None:
         database = f"sqlite:///{folder}/restante.sqlite3"
         RestanteCommand(database).upgrade()
-        self.served = Served(database, log=folder / "serve.log", settings=settings)
+        self.served = LiveServer(database, log=folder / "serve.log", settings=settings)
         self.served.wait_until_ready()
         self.command = self.served.command
         self.tenant = self.command.create_tenant("sdk")

@@ -38,9 +38,9 @@ from tests.support.databases.replication import (
     start_replicable,
     wait_until_caught_up,
 )
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 from tests.support.ports import free_port
-from tests.support.serving import RestanteCommand, Served, UnforkedServer
+from tests.support.serving import LiveServer, RestanteCommand, UnforkedServer
 from tests.support.waiting import wait_until
 
 DATABASE = "restante"
@@ -53,8 +53,8 @@ NOTICE_SECONDS = 20.0
 class Replicated:
     """A primary and its replica behind one address, which `url` uses."""
 
-    primary: Server
-    replica: Server
+    primary: DatabaseServer
+    replica: DatabaseServer
     address: Proxy
 
     @property
@@ -161,7 +161,7 @@ class FailoverRun:
     """A producer and a consumer on the first host, and an idle second host."""
 
     def __init__(
-        self, servers: Replicated, deployment: Deployment, hosts: list[Served], seed: int
+        self, servers: Replicated, deployment: Deployment, hosts: list[LiveServer], seed: int
     ) -> None:
         self.history = History()
         self.found: list[Violation] = []
@@ -320,7 +320,7 @@ def run_failovers(
     with ExitStack() as stack:
         servers = stack.enter_context(replicated(kind, folder))
         RestanteCommand(servers.url, settings=node_settings(settings, folder, 0)).upgrade()
-        hosts: list[Served] = []
+        hosts: list[LiveServer] = []
         for number, workers in enumerate((2, 1)):
             host_settings = node_settings(settings, folder, number)
             log = folder / f"serve-{number}.log"

@@ -20,8 +20,8 @@ from tests.simulations.chaos.group_faults import IN_A_GROUP, Fault
 from tests.simulations.chaos.proxy import NetworkFault, Proxy
 from tests.simulations.chaos.socket_owner import opened_by
 from tests.simulations.chaos.system import SystemUnderTest
-from tests.support.databases.servers import Server
-from tests.support.serving import Served
+from tests.support.databases.servers import DatabaseServer
+from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
 
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.2, 2.5
@@ -30,7 +30,7 @@ USUAL_CONNECTIONS = 400
 SOMETHING_WRITTEN = "CREATE DATABASE IF NOT EXISTS written"
 
 
-def _web_worker(node: Served, draw: random.Random) -> int | None:
+def _web_worker(node: LiveServer, draw: random.Random) -> int | None:
     pids = node.worker_pids()
     return draw.choice(pids) if pids else None
 
@@ -157,7 +157,7 @@ def _end_webhook(step: CallbackTransition) -> Fault:
     return fault
 
 
-def _server(system: SystemUnderTest) -> Server:
+def _server(system: SystemUnderTest) -> DatabaseServer:
     assert system.storage.server is not None
     return system.storage.server
 

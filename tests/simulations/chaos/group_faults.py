@@ -11,7 +11,7 @@ from tests.simulations.chaos.proxy import NetworkFault
 from tests.simulations.chaos.socket_owner import opened_by
 from tests.simulations.chaos.system import SystemUnderTest
 from tests.support.databases.group import Group
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 from tests.support.waiting import wait_until
 
 CHOOSING_SECONDS = 60.0
@@ -101,7 +101,7 @@ def secondary_cut_off(system: SystemUnderTest, draw: random.Random) -> Iterator[
 
 
 @contextmanager
-def _apart(system: SystemUnderTest, member: Server) -> Iterator[None]:
+def _apart(system: SystemUnderTest, member: DatabaseServer) -> Iterator[None]:
     """Block all traffic between this member and the others, then heal the cluster."""
     group = _group(system)
     from_it = opened_by(member.process.pid)

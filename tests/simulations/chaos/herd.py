@@ -39,7 +39,7 @@ from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.support.databases.servers import start
 from tests.support.processes import raise_open_file_limit
 from tests.support.programs.unavailable import Unavailable
-from tests.support.serving import SECRET_KEY, RestanteCommand, Served, UnforkedServer
+from tests.support.serving import SECRET_KEY, LiveServer, RestanteCommand, UnforkedServer
 
 HOST = "127.0.0.1"
 OPENING = 200
@@ -164,7 +164,7 @@ def _clients(session: Session, tenant_id: bytes, count: int) -> list[Authenticat
     ]
 
 
-def memory_mib(served: Served) -> int:
+def memory_mib(served: LiveServer) -> int:
     """Of the web workers' own, together."""
     total = 0
     for pid in served.worker_pids():
@@ -173,7 +173,7 @@ def memory_mib(served: Served) -> int:
     return total // 1024
 
 
-async def stampede(herd: Herd, served: Served) -> list[str]:
+async def stampede(herd: Herd, served: LiveServer) -> list[str]:
     """Open all streams, restart the server, wait for reconnects, and return violations."""
     tasks = [asyncio.create_task(herd.listen(agent)) for agent in herd.agents]
     try:

@@ -18,9 +18,9 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.callbacks import Receiver, call_out_to, http
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import Route, routes
-from tests.blueprints.support.world import World, open_world
 from tests.end_to_end.browser.pages import pages_of
 from tests.restante.operations.full_tenant import dump, start_full_tenant
+from tests.support.world import World, open_world
 
 
 def drill_features(url: str, folder: Path, back_up_and_restore: Callable[[], None]) -> None:

@@ -23,7 +23,7 @@ from tests.end_to_end.acceptance.seeds import say
 from tests.simulations.chaos.restored_features import drill_features
 from tests.support.databases.servers import start
 from tests.support.programs.unavailable import Unavailable
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 BEFORE, LOST, AFTER = 6, 5, 12
 """Events before the backup, in the time that is lost, and after it: more than were lost."""
@@ -156,7 +156,7 @@ def served(
     here: RestorableDatabase, deployment: Deployment, folder: Path, settings: dict[str, str]
 ) -> Iterator[None]:
     """Run the server with fresh tokens, and stop it gracefully afterwards."""
-    one = deployment.served = Served(here.url, log=folder / "serve.log", settings=settings)
+    one = deployment.served = LiveServer(here.url, log=folder / "serve.log", settings=settings)
     deployment.tokens.clear()
     try:
         one.wait_until_ready()

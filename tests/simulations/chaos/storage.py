@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.simulations.chaos.proxy import Proxy
 from tests.support.databases.group import Group, start_group
-from tests.support.databases.servers import Server, start
+from tests.support.databases.servers import DatabaseServer, start
 
 USER = "mail"
 SETTLED_SECONDS = 60.0
@@ -26,7 +26,7 @@ class Storage:
     database: str
     proxied_url: str
     proxies: list[Proxy] = field(default_factory=list)
-    server: Server | None = None
+    server: DatabaseServer | None = None
     group: Group | None = None
     between: list[Proxy] = field(default_factory=list)
 
@@ -52,7 +52,7 @@ def start_storage(
     folder: Path,
     *,
     database: str,
-    server: Server | None = None,
+    server: DatabaseServer | None = None,
     options: Sequence[str] = (),
 ) -> Iterator[Storage]:
     """Start an empty database and stop it afterwards, or raise Unavailable.
@@ -94,7 +94,7 @@ def start_storage(
         yield Storage(database, proxied_url, proxies, server, group, between)
 
 
-def _create_user(server: Server, database: str, *, is_group: bool) -> None:
+def _create_user(server: DatabaseServer, database: str, *, is_group: bool) -> None:
     """Create a user that, unlike root, is subject to `read_only`."""
     for host in ("localhost", "%"):
         server.execute(f"CREATE USER IF NOT EXISTS '{USER}'@'{host}'")

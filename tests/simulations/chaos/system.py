@@ -30,14 +30,14 @@ from tests.simulations.chaos.proxy import Proxy
 from tests.simulations.chaos.storage import Storage, start_storage
 from tests.simulations.chaos.webhooks import Receiver, Webhooks
 from tests.support.databases.per_worker import inspection_engine
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.serving import (
     RESTANTE,
+    LiveServer,
     RestanteCommand,
-    Served,
     UnforkedServer,
     environment,
     scratch,
@@ -103,7 +103,7 @@ class SystemUnderTest:
     seed: int
     workload: Workload
     storage: Storage
-    nodes: list[Served]
+    nodes: list[LiveServer]
     web_proxies: list[Proxy]
     env: Mapping[str, str]
     accounts: Accounts
@@ -218,7 +218,7 @@ def system(
     seed: int,
     workload: Workload,
     broken: str | None = None,
-    server: Server | None = None,
+    server: DatabaseServer | None = None,
     database: str = DATABASE,
     options: Sequence[str] = (),
     hours_off: Sequence[float] = (),

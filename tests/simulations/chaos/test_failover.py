@@ -17,7 +17,7 @@ from restante.storage.transaction import Database
 from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.simulations.chaos.failover import Accepted, History, Replicated, replicated
 from tests.support.databases.replication import wait_until_caught_up
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="fails over to a real replica under load")
@@ -30,12 +30,12 @@ def servers(backend: str, tmp_path: Path) -> Iterator[Replicated]:
         yield both
 
 
-def fetch_metrics(served: Served) -> str:
+def fetch_metrics(served: LiveServer) -> str:
     with urllib.request.urlopen(f"{served.url}/metrics") as response:
         return str(response.read().decode())
 
 
-def assert_loss_is_reported(served: Served, url: str, token: str) -> None:
+def assert_loss_is_reported(served: LiveServer, url: str, token: str) -> None:
     with pytest.raises(urllib.error.HTTPError) as refusal:
         urllib.request.urlopen(
             urllib.request.Request(url, None, {"Authorization": f"Bearer {token}"})
@@ -51,7 +51,7 @@ def assert_loss_is_reported(served: Served, url: str, token: str) -> None:
 @pytest.mark.servers_only
 @pytest.mark.one_server("mariadb")
 def test_only_a_failover_that_loses_commits_needs_new_epochs(
-    servers: Replicated, serve: Callable[..., Served], tmp_path: Path
+    servers: Replicated, serve: Callable[..., LiveServer], tmp_path: Path
 ) -> None:
     served = serve(servers.url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
     engine = make_engine(servers.url)

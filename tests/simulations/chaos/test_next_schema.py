@@ -17,7 +17,7 @@ from restante.storage.transaction import Database
 from restante_server import migrate
 from tests.end_to_end.acceptance.deployment import Deployment, call, fetch_token
 from tests.support.databases.schemas import write_next_release
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
 
 pytestmark = pytest.mark.version_matrix(reason="runs this release on the next one's schema")
 
@@ -26,7 +26,7 @@ ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 
 @pytest.fixture
 def deployment(
-    empty_database_url: str, serve: Callable[..., Served], tmp_path: Path
+    empty_database_url: str, serve: Callable[..., LiveServer], tmp_path: Path
 ) -> Iterator[Deployment]:
     engine = make_engine(empty_database_url)
     migrate.upgrade(engine, write_next_release(tmp_path))

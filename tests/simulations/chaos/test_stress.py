@@ -12,7 +12,7 @@ from tests.simulations.chaos.history import Outcome
 from tests.simulations.chaos.run import check_run
 from tests.simulations.chaos.stress import WORKLOAD
 from tests.simulations.chaos.system import system
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long_simulation(reason="runs random concurrent writes on each database")
@@ -28,7 +28,7 @@ def test_concurrent_mixes_of_all_writes_keep_every_invariant(
 ) -> None:
     seed, url = drawn_seed(), make_url(migrated_database_url)
     say(f"seed {seed}")
-    server = Server(backend, tmp_path, url.port or 0, (), tied=True)
+    server = DatabaseServer(backend, tmp_path, url.port or 0, (), tied=True)
     with system(
         backend, tmp_path, seed=seed, workload=WORKLOAD, server=server, database=url.database or ""
     ) as installation:

@@ -16,7 +16,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.blueprints.support.world import open_world
 from tests.end_to_end.acceptance.seeds import drawn_seed, say
 from tests.simulations.fuzz import raw_http
 from tests.simulations.fuzz.campaign import Campaign
@@ -25,7 +24,8 @@ from tests.simulations.fuzz.transports import HTTPTransport
 from tests.support.databases.servers import start
 from tests.support.ports import free_port
 from tests.support.programs.unavailable import Unavailable
-from tests.support.serving import RestanteCommand, Served, UnforkedServer
+from tests.support.serving import LiveServer, RestanteCommand, UnforkedServer
+from tests.support.world import open_world
 
 MAX_GROWTH_KIB = 96 * 1024
 """Allowed memory growth of all workers after the first round. Python keeps memory from large bodies."""
@@ -43,7 +43,7 @@ ALLOWED_FAILURES = {
 class FuzzRun:
     """A running server, with the response statuses and the findings so far."""
 
-    served: Served
+    served: LiveServer
     targets: Targets
     seed: int
     statuses: Counter[int] = field(default_factory=Counter)

@@ -23,8 +23,8 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.a2a import HEADERS as A2A_HEADERS
 from tests.blueprints.support.a2a import A2AClient, build_message
 from tests.blueprints.support.route_requests import A2A, Ids, Route
-from tests.blueprints.support.world import World
 from tests.simulations.fuzz.mutations import Request, Target, schema_paths, value_paths
+from tests.support.world import World
 
 _numbers = count()
 SIGN_OUT_FORMS = {"/sign-out", "/account/sessions/revoke-others"}

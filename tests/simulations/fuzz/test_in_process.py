@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.support.world import open_world
 from tests.simulations.fuzz.campaign import Campaign
 from tests.simulations.fuzz.targets import Targets
 from tests.simulations.fuzz.transports import WSGITransport, record_injected_sql
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.session import known_url
+from tests.support.world import open_world
 
 pytestmark = pytest.mark.long_simulation(reason="fuzzes every endpoint")
 

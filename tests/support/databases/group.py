@@ -18,7 +18,7 @@ import pymysql
 
 from restante.storage.mysql.failover import check_primary
 from tests.support.databases import mysql
-from tests.support.databases.servers import START_SECONDS, Server, start
+from tests.support.databases.servers import START_SECONDS, DatabaseServer, start
 from tests.support.ports import free_port
 from tests.support.waiting import WaitTimeout, wait_until
 
@@ -65,15 +65,15 @@ BEGIN = "START GROUP_REPLICATION"
 class Group:
     """A replication group. Only its primary accepts writes."""
 
-    members: list[Server]
+    members: list[DatabaseServer]
     # the kernel ends a server with the thread that started it (processes.die_with_parent)
     _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(SIZE))
 
-    def found_primary(self) -> Server | None:
+    def found_primary(self) -> DatabaseServer | None:
         """Return the current primary, or None."""
         return next(filter(_leads, self.members), None)
 
-    def primary(self) -> Server:
+    def primary(self) -> DatabaseServer:
         """Wait for a primary and return it."""
         wait_until(
             self.found_primary, "the cluster to elect a primary", timeout_seconds=START_SECONDS
@@ -81,15 +81,15 @@ class Group:
         found = self.found_primary()
         return found if found is not None else self.primary()
 
-    def has_primary_besides(self, member: Server) -> bool:
+    def has_primary_besides(self, member: DatabaseServer) -> bool:
         """Return whether another member is the primary."""
         return any(_leads(other) for other in self.members if other is not member)
 
-    def secondary(self) -> Server:
+    def secondary(self) -> DatabaseServer:
         """Return a secondary member."""
         return next(m for m in self.members if m.process.is_running() and m is not self.primary())
 
-    def bring_back(self, member: Server) -> None:
+    def bring_back(self, member: DatabaseServer) -> None:
         """Restart a member and wait until it has rejoined and caught up."""
         if not member.process.is_running():
             self._threads.submit(member.launch).result()
@@ -104,7 +104,7 @@ class Group:
             timeout_seconds=300,
         )
 
-    def wait_until_whole(self, *, rejoining: Server) -> None:
+    def wait_until_whole(self, *, rejoining: DatabaseServer) -> None:
         """Wait until every member sees all others. Expelled members are rejoined."""
         try:
             wait_until(
@@ -222,7 +222,7 @@ def member_options(number: int, ports: Sequence[int], name: str) -> list[str]:
     ]
 
 
-def _leads(member: Server) -> bool:
+def _leads(member: DatabaseServer) -> bool:
     """Return whether the member is the primary."""
     if not member.process.is_running():
         return False
@@ -233,7 +233,7 @@ def _leads(member: Server) -> bool:
         return False
 
 
-def _condition(member: Server) -> str:
+def _condition(member: DatabaseServer) -> str:
     """Describe the member's state and view, without waiting for a hung member."""
     if not member.process.is_running():
         return "has exited"
@@ -254,7 +254,7 @@ def _condition(member: Server) -> str:
         return f"does not respond: {error}"
 
 
-def _state(member: Server) -> str:
+def _state(member: DatabaseServer) -> str:
     """Return the state that the member reports, if it responds."""
     try:
         rows = member.execute(STATE)
@@ -263,7 +263,7 @@ def _state(member: Server) -> str:
     return str(rows[0][0]) if rows else ""
 
 
-def _joined(member: Server) -> bool:
+def _joined(member: DatabaseServer) -> bool:
     """Return whether the member is joining. After a crash, it must be expelled first."""
     if _state(member) not in ("ONLINE", "RECOVERING"):
         with suppress(pymysql.MySQLError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.databases.servers import Server, start
+from tests.support.databases.servers import DatabaseServer, start
 from tests.support.waiting import wait_until
 
 CATCH_UP_SECONDS = 120.0
@@ -13,13 +13,13 @@ CATCH_UP_SECONDS = 120.0
 
 def start_replicable(
     kind: str, folder: Path, server_id: int, *, options: Sequence[str] = ()
-) -> Server:
+) -> DatabaseServer:
     """Start a server that can be a primary or a replica. It does not use GTIDs."""
     replication = [f"--server-id={server_id}", "--log-bin=binlog", "--relay-log=relay"]
     return start(kind, folder, durable=False, options=[*replication, *options])
 
 
-def replicate(primary: Server, replica: Server) -> None:
+def replicate(primary: DatabaseServer, replica: DatabaseServer) -> None:
     """Make `replica` follow `primary` from now on. Both must hold the same data."""
     file, position = _binlog_position(primary)
     verb, source = (
@@ -34,7 +34,7 @@ def replicate(primary: Server, replica: Server) -> None:
     replica.execute("START REPLICA")
 
 
-def wait_until_caught_up(primary: Server, replica: Server) -> None:
+def wait_until_caught_up(primary: DatabaseServer, replica: DatabaseServer) -> None:
     """Wait until the replica has applied everything that the primary has committed so far."""
     file, position = _binlog_position(primary)
     function = "MASTER_POS_WAIT" if replica.kind == "mariadb" else "SOURCE_POS_WAIT"
@@ -47,14 +47,14 @@ def wait_until_caught_up(primary: Server, replica: Server) -> None:
     )
 
 
-def promote(replica: Server) -> None:
+def promote(replica: DatabaseServer) -> None:
     """Stop replication, and let the server accept writes."""
     replica.execute("STOP REPLICA")
     replica.execute("RESET REPLICA ALL")
     replica.execute("SET GLOBAL read_only = 0")
 
 
-def _binlog_position(server: Server) -> tuple[object, object]:
+def _binlog_position(server: DatabaseServer) -> tuple[object, object]:
     status = "MASTER" if server.kind == "mariadb" else "BINARY LOG"
     file, position, *_ = server.execute(f"SHOW {status} STATUS")[0]
     return file, position

@@ -25,7 +25,7 @@ START_SECONDS = 120.0
 
 
 @dataclass
-class Server:
+class DatabaseServer:
     """A running database server. `url` has no database name."""
 
     kind: str
@@ -130,7 +130,7 @@ def start(
     options: Sequence[str] = (),
     port: int | None = None,
     tied: bool = True,
-) -> Server:
+) -> DatabaseServer:
     """Start a server on a new or existing directory. Raises Unavailable.
 
     `durable=False` turns off flushing, which does not affect locking. With `tied`, the server exits
@@ -149,7 +149,7 @@ def start(
         *([] if durable else programs.relaxed_options()),
         *options,
     ]
-    server = Server(
+    server = DatabaseServer(
         kind=kind, folder=folder.absolute(), port=port or free_port(), options=wanted, tied=tied
     )
     server.launch()

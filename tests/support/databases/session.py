@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.support.databases import servers
-from tests.support.databases.servers import Server
+from tests.support.databases.servers import DatabaseServer
 from tests.support.programs.unavailable import Unavailable
 
 KINDS = ("sqlite", "mariadb", "mysql")
@@ -49,7 +49,7 @@ class ServersOfRun:
             tempfile.mkdtemp(prefix="restante-test-servers-", dir=_memory())
         )
     )
-    running: list[Server] = field(default_factory=list)
+    running: list[DatabaseServer] = field(default_factory=list)
     left_out: dict[str, str] = field(default_factory=dict)
 
     def start(self, kinds: list[str]) -> None:

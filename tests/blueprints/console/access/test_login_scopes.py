@@ -20,7 +20,7 @@ from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

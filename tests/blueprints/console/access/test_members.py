@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.blueprints.support.world import World, unknown_id
+from tests.support.world import World, unknown_id
 
 ACTION_PATHS = (
     "invitation",

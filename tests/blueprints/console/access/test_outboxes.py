@@ -18,8 +18,8 @@ from restante_agent.outbox.relay import Relay
 from restante_server.jobs.passes import save_presence
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.test_outages import list_alerts, visit
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 POISONED = "shop could not publish 1 outbox row"
 STOPPED = "The outbox relay of shop has stopped"

@@ -15,7 +15,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 
 @pytest.fixture

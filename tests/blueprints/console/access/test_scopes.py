@@ -8,7 +8,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.members import PREVIEW, ScopeSetup
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 pytestmark = pytest.mark.quick
 

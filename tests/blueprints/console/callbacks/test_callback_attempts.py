@@ -16,8 +16,8 @@ from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import call_out_to, http
-from tests.blueprints.support.world import World
 from tests.support.jobs import make_job
+from tests.support.world import World
 
 BODY = b"<script>alert(1)</script> cannot book DE89 \xff\x00"
 

@@ -13,7 +13,7 @@ from tests.blueprints.console.support.callbacks import (
     make_callback_setup,
 )
 from tests.blueprints.support.callbacks import register, registered
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 
 @pytest.fixture

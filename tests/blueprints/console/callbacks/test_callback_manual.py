@@ -22,8 +22,8 @@ from tests.blueprints.agents.test_callback_attempts import make_relay, run_relay
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import SECRET, http, registered
-from tests.blueprints.support.world import World
 from tests.restante.egress.servers import egress_to, serving
+from tests.support.world import World
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

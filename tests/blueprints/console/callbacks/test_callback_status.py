@@ -9,7 +9,7 @@ import pytest
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import registered
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 pytestmark = pytest.mark.quick
 

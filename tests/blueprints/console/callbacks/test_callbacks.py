@@ -22,7 +22,7 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import SECRET, call_out_to, register, registered
-from tests.blueprints.support.world import World, unknown_id
+from tests.support.world import World, unknown_id
 
 STEPS = ("approve", "reject", "suspend", "resume", "challenge", "secret")
 

@@ -17,7 +17,7 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign, read, settle
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 
 def list_assignment_ids(browser: Browser, path: str = "/assignments") -> list[str]:

@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

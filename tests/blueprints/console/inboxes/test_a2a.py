@@ -6,7 +6,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def read_a2a(world: World, agent: Caller) -> bool:

@@ -17,7 +17,7 @@ from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import call_out_to, registered
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 TABS = (
     "in-flight",

@@ -13,8 +13,8 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.waiting import wait_until
+from tests.support.world import Caller, World, unknown_id, verbs
 
 
 def totals_by_label(browser: Browser) -> dict[str, str]:

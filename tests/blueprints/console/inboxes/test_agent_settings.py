@@ -6,7 +6,7 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.fixture

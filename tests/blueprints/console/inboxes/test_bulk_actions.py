@@ -10,7 +10,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 def start_cancel(browser: Browser, **fields: Any) -> None:

@@ -14,8 +14,8 @@ from tests.blueprints.console.test_escaping import ATTACKS
 from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
-from tests.blueprints.support.world import Caller, World
 from tests.end_to_end.browser.seeded_conversation import CORRELATION_ID, add_conversation
+from tests.support.world import Caller, World
 
 PAGE = "/conversations?correlation_id=c"
 READ = ("payload.read", "done")

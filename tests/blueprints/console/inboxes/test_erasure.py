@@ -9,9 +9,9 @@ from tests.blueprints.console.support.browser import actions, add_colleague, sig
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, step
 from tests.blueprints.support.resources import expire_by_retention
-from tests.blueprints.support.world import Caller, World
 from tests.support.databases.markers import dump_tables, find_marker
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 
 def test_erasing_an_event_needs_a_tenant_admin_with_a_recent_sign_in(

@@ -20,7 +20,7 @@ from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.test_escaping import ATTACKS, skeleton
 from tests.blueprints.support.resources import expire_by_retention
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 
 def test_timeline_is_shown_and_payload_only_on_request(

@@ -9,7 +9,7 @@ from restante.reporting import event_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.inboxes.test_retries import ERROR, release_all
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def list_event_ids(browser: Browser, path: str = "/events") -> list[str]:

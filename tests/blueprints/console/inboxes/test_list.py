@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
 

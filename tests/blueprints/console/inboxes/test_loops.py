@@ -9,7 +9,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def reply_in_turn(agent: Caller, to: Caller, **fields: str) -> str:

@@ -16,7 +16,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.assignments import settle
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def search(browser: Browser, text: str, path: str = "/events/payloads") -> list[str]:

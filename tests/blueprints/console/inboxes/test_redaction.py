@@ -8,7 +8,7 @@ from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, add_colleague, signed_in
 from tests.blueprints.support.assignments import settle
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 IBAN = "DE02120300000000202051"
 

@@ -9,7 +9,7 @@ import pytest
 from blueprints.console.inboxes import leases, listing
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 ERROR = {"code": "provider_down", "message": "No <b>route</b> to host"}
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
-from tests.blueprints.support.world import Caller, World
 from tests.support.databases.markers import find_marker
+from tests.support.world import Caller, World
 
 TOOL = "NotebookEdit"
 

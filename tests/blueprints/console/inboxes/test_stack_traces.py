@@ -11,9 +11,9 @@ from restante.inbox.events.failures import MAX_TRACE_BYTES
 from restante.models.members import Role
 from tests.blueprints.console.inboxes.test_redaction import open_payload, set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
-from tests.blueprints.support.world import Caller, World
 from tests.support.databases.markers import find_marker
 from tests.support.paths import ROOT
+from tests.support.world import Caller, World
 
 FUNCTION = "private_function"
 TRACE = f"""Traceback (most recent call last):

@@ -12,8 +12,8 @@ from restante.inbox.publishing.library import message
 from restante_agent import _json
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 TITLE = "#2 Add the <b>average</b> price"
 

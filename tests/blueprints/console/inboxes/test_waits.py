@@ -29,7 +29,7 @@ from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.asks import ask, settle, start
 from tests.blueprints.support.callbacks import call_out_to, decided, registered
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 ERROR = {"code": "broken", "message": "The <b>disk</b> is full."}

@@ -22,8 +22,8 @@ from tests.blueprints.console.support.browser import (
     poll_device,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.serving import RestanteCommand
+from tests.support.world import Caller, World, open_world, verbs
 
 
 @pytest.fixture

@@ -29,7 +29,7 @@ from tests.blueprints.support.browser_logins import (
     submit,
 )
 from tests.blueprints.support.callbacks import http
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 DOCUMENT_URL = "https://client.example.org/oauth/metadata-document-with-a-rather-long-name.json"
 DOCUMENT = {"client_id": DOCUMENT_URL, "client_name": "Helper", "redirect_uris": [REDIRECT_URI]}

@@ -20,7 +20,7 @@ from tests.blueprints.console.support.browser import (
     poll_device,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 WRONG_CODE = "BCDFG-HJKLM"
 

@@ -15,7 +15,7 @@ from tests.blueprints.console.support.browser import (
     poll_device,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 __all__ = ["agent", "browser"]
 

@@ -16,7 +16,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 FORM_PAGE = "/scopes?agent=x"

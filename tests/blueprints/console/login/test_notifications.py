@@ -14,8 +14,8 @@ from restante.models import metadata
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to
-from tests.blueprints.support.world import World
 from tests.restante.member_notifications.receiver import URL, Receiver
+from tests.support.world import World
 
 SAVE, TEST = "/account/notifications", "/account/notifications/test"
 

@@ -21,7 +21,7 @@ from tests.blueprints.console.support.rogue_provider import (
     EMAIL,
     RogueProvider,
 )
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 # ruff: noqa: F811 - fixtures are arguments
 

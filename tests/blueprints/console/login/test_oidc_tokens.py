@@ -23,7 +23,7 @@ from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pyt
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.quick
 

@@ -14,7 +14,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator, enrol, present
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

@@ -32,8 +32,8 @@ from tests.blueprints.console.support.passkeys import (
     present,
 )
 from tests.blueprints.console.test_csrf import dump_tables
-from tests.blueprints.support.world import World
 from tests.support.jobs import make_job
+from tests.support.world import World
 
 NEW, CONFIRM = "/account/passkeys/new", "/sign-in/again"
 FORGERIES: list[dict[str, Any]] = [

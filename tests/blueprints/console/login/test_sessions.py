@@ -14,7 +14,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

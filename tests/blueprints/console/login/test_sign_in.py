@@ -12,7 +12,7 @@ from restante.models.members import LinkPurpose, Role
 from tests.blueprints.conftest import (
     world,  # noqa: F401 - fixtures
 )
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.passkeys import ORIGIN
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 SENSITIVE_PAGE = "/members/invite"
 PASSKEY_ROUTES = (

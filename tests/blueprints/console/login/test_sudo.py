@@ -19,7 +19,7 @@ from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pyt
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import RogueProvider
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 # ruff: noqa: F811 - fixtures are arguments
 

@@ -21,7 +21,7 @@ from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pyt
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.test_csrf import CONSOLE, placeholder_url, routes
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 # ruff: noqa: F811 - fixtures are arguments
 

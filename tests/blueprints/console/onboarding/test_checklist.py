@@ -9,7 +9,7 @@ from restante.models.inbox import Inbox, InboxEvent
 from restante.models.members import Role
 from restante.notifications.presence import write_presence
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

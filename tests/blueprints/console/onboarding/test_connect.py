@@ -6,7 +6,7 @@ import pytest
 
 from restante.notifications.presence import write_presence
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

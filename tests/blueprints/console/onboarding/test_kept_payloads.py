@@ -21,7 +21,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.assignments import settle
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 WEEK = 7 * 86_400
 

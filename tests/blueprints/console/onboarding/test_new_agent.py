@@ -24,8 +24,8 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.caps import lower_caps
+from tests.support.world import Caller, World, verbs
 
 PATH = "/inboxes/new"
 

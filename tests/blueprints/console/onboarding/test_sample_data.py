@@ -21,8 +21,8 @@ from restante_server.demo import sample_process
 from restante_server.demo.sample_process import SampleProcess, SampleStatus
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
-from tests.blueprints.support.world import World
 from tests.support.waiting import wait_until
+from tests.support.world import World
 
 pytestmark = [pytest.mark.quick, pytest.mark.sqlite_only]
 

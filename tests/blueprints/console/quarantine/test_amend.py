@@ -10,7 +10,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.assignments import settle
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])

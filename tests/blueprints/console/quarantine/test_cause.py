@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

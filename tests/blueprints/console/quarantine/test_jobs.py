@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def start_redrive(browser: Browser, way: str) -> str:

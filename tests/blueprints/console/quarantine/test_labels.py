@@ -7,7 +7,7 @@ import pytest
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.quarantine.test_list import DISCARD, REDRIVE, links
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def test_dry_run_shows_readable_cause_and_first_event(

@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import (
     audit_entries,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
 

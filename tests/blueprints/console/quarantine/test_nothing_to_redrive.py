@@ -6,7 +6,7 @@ from restante.models.members import Role
 from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events
 from tests.blueprints.console.quarantine.test_list import REDRIVE, links, read_totals
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def open_dry_run(browser: Browser) -> None:

@@ -15,7 +15,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 REDRIVE, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "discard"))
 ACTIONS = [REDRIVE, DISCARD]

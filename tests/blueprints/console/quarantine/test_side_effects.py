@@ -8,7 +8,7 @@ from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.inboxes.test_stack_traces import fail_next
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

@@ -10,8 +10,8 @@ from sqlalchemy import Engine
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.route_requests import ALL_TENANT
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import empty_tables
+from tests.support.world import Caller, World, open_world, verbs
 
 
 @pytest.fixture

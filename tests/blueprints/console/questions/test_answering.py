@@ -22,8 +22,8 @@ from tests.blueprints.support.a2a import A2AClient, answer, turn_on_a2a
 from tests.blueprints.support.administration import change, step
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
-from tests.blueprints.support.world import Caller, World
 from tests.support.databases.markers import find_marker
+from tests.support.world import Caller, World
 
 MARKER = "m4rker"
 

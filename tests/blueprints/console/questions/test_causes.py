@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import Browser, make_member, signe
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support import asks
 from tests.blueprints.support.administration import administrator, change
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 DRAFT = {"text": "Post?", "proposal": "A private draft"}
 

@@ -14,7 +14,7 @@ from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import device, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.administration import change
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture

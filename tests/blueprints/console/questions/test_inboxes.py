@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import Browser, make_member, signe
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.administration import audited, change, faults
 from tests.blueprints.support.mcp import send
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

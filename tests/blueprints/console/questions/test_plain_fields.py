@@ -8,7 +8,7 @@ from restante.errors import ValidationFailed
 from restante.questions.payload import QuestionContent, edit_fields
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.console.support.questions import ask, reply
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 def edit(value: str, *typed: str) -> str:

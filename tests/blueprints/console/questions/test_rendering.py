@@ -15,7 +15,7 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.questions import ask, ask_about_call, reply
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 TITLE = "#2 Add the <b>average</b> price"
 ShowCall = Callable[[str, Any], Element]

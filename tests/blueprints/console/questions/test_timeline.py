@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import Browser, actions
 from tests.blueprints.console.support.questions import ask, reply
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 
 def test_timeline_has_only_the_agents_own_questions_with_their_answers(

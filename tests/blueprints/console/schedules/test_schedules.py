@@ -20,7 +20,7 @@ from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_p
 from tests.blueprints.console.support.browser import audit_entries, make_member, signed_in
 from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences
 from tests.blueprints.console.test_overview import alert_titles
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,7 @@ from restante.models.sources import Scheme
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.sources import SECRET
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import Browser, make_member, signe
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.test_escaping import skeleton
 from tests.blueprints.console.test_overview import alert_titles
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 NEW = "/sources/new"
 FIELDS = {"name": "hub", "project": "main", "recipients": "alice"}

@@ -22,7 +22,7 @@ from restante.members.links import create_link
 from restante.models.audit import AuditEntry
 from restante.models.members import LinkPurpose, Member, Role
 from tests.blueprints.console.support.html import Element, parse
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 SESSION = "restante-session"
 

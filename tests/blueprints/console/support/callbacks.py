@@ -20,7 +20,7 @@ from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.callbacks import FakeReceiver, call_out_to, http, registered
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 @dataclass

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.blueprints.console.support.browser import Browser
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 PREVIEW, APPLY = "/scopes/preview", "/scopes/apply"
 

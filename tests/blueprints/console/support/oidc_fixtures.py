@@ -9,7 +9,7 @@ import pytest
 from tests.blueprints.conftest import world
 from tests.blueprints.console.support.oidc_visitor import Visitor
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 __all__ = ["provider", "settings", "visitor", "world"]
 

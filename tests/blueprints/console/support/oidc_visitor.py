@@ -13,7 +13,7 @@ from restante.members.accounts import create_member
 from restante.members.oidc_settings import RETURN_PATH
 from restante.models.members import Member, Role
 from tests.blueprints.console.support.rogue_provider import EMAIL, RogueProvider
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 
 class Visitor:

@@ -18,7 +18,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.members.passkeys import add_passkey, list_passkeys
 from restante.models.members import Member, Passkey
 from tests.blueprints.console.support.browser import Browser
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 ORIGIN = "http://localhost:8000"
 PRESENT, VERIFIED, HAS_CREDENTIAL = 0x01, 0x04, 0x40

@@ -12,8 +12,8 @@ from restante.models.members import Role
 from restante.models.sources import Scheme
 from restante.sources.manage import create_source
 from tests.blueprints.support.sources import SECRET, sign
-from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World
 
 
 def make_source(world: World, recipient: Caller, tenant: str = "acme", **settings: Any) -> str:

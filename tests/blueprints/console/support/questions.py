@@ -7,7 +7,7 @@ from typing import Any
 from werkzeug.test import TestResponse
 
 from tests.blueprints.console.support.browser import Browser
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 EVERY_REPORT = ["completed", "cancelled", "expired", "quarantined"]
 

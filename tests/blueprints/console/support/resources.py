@@ -12,7 +12,7 @@ from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.support.resources import Resources, create_resources
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 DRAFT = Draft("/members/invite", None, (("email", "new@example.com"),))
 

@@ -28,7 +28,7 @@ from restante.models.audit import AuditEntry
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.support.callbacks import call_out_to, registered
-from tests.blueprints.support.world import World, verbs
+from tests.support.world import World, verbs
 
 CONTEXT = AuditContext(Actor(ActorKind.MEMBER, "opr_" + "1" * 32), "192.0.2.7", "req-1")
 

@@ -14,7 +14,7 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.test_escaping import ATTACKS, skeleton
-from tests.blueprints.support.world import World
+from tests.support.world import World
 
 
 def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str, Element]:

@@ -9,7 +9,7 @@ from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
 

@@ -14,7 +14,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 
 @pytest.fixture

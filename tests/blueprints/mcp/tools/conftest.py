@@ -7,7 +7,7 @@ import pytest
 
 from restante.notifications.hub import Subscription
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 WhileWaiting = Callable[[Callable[[], object]], list[float]]
 

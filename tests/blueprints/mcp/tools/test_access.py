@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 LEASE = f"{unknown_id('evt')}:1"
 ROOM_ID = unknown_id("room")

@@ -9,7 +9,7 @@ import pytest
 
 from tests.blueprints.mcp.tools.conftest import WhileWaiting
 from tests.blueprints.support.mcp_model import HOSTILE, Model
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 BY_NAME, BY_CAPABILITY = {"to": "bob"}, {"capability": "review"}
 both_ways = pytest.mark.parametrize("target", [BY_NAME, BY_CAPABILITY], ids=["name", "capability"])

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 @pytest.mark.parametrize("tool", ["publish", "ack", "ask", "assign", "room_post"])

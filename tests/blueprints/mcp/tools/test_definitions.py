@@ -12,9 +12,9 @@ import pytest
 from blueprints.mcp.tools import list_tools
 from tests.blueprints.support.mcp import MAX_TOOL_LIST_BYTES, VERSIONS, send
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller
 from tests.docs.pages import prose
 from tests.support.paths import ROOT
+from tests.support.world import Caller
 
 # Before you add a name, check that none of these means the same thing.
 ARGUMENT_NAMES = {

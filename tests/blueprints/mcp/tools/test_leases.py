@@ -9,7 +9,7 @@ import pytest
 from tests.blueprints.mcp.tools.conftest import WhileWaiting
 from tests.blueprints.support import asks
 from tests.blueprints.support.mcp_model import HOSTILE, Model
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 
 def test_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:

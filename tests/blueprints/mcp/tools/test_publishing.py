@@ -10,7 +10,7 @@ from restante.accounts.agents import create_agent
 from restante.errors import OutcomeUnknown
 from restante.storage.group_commit import GroupCommitter
 from tests.blueprints.support.mcp_model import Model
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
 

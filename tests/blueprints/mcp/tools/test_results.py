@@ -14,7 +14,7 @@ from blueprints.mcp.tools.results import RESULT_BYTES, build_source, fit, render
 from blueprints.mcp.tools.untrusted import Untrusted
 from tests.blueprints.support.mcp import build_request
 from tests.blueprints.support.mcp_model import HOSTILE, Model, read_block
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 
 def test_text_written_by_others_appears_only_inside_a_block(model: Model, alice: Caller) -> None:

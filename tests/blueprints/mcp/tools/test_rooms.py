@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.mcp_model import HOSTILE, Model
-from tests.blueprints.support.world import Caller
+from tests.support.world import Caller
 
 pytestmark = pytest.mark.quick
 

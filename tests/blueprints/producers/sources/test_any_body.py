@@ -17,7 +17,7 @@ from restante.sources.body import DeliveryBody
 from restante.sources.schemes import SignatureCheck
 from tests.blueprints.api_common.test_body_limits import send
 from tests.blueprints.support.sources import OTHER_SECRET, SCHEMES, build_body, create_sender
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("alice")
 LIMIT = 256 * 1024

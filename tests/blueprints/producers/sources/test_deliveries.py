@@ -17,8 +17,8 @@ from tests.blueprints.support.callbacks import FakeReceiver, decided, http, prob
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.sources import SCHEMES, SECRET, build_body, create_sender
-from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("alice")
 BODY = build_body()

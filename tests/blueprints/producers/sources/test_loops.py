@@ -10,7 +10,7 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import make_member, signed_in
 from tests.blueprints.support.sources import SECRET, Sender, build_body, create_sender
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
 

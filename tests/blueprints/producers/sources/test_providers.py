@@ -23,7 +23,7 @@ from tests.blueprints.support.sources import (
     build_source,
     create_sender,
 )
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("alice")
 SAMPLES = json.loads(Path(__file__).with_name("samples.json").read_text())

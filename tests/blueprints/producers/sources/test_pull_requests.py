@@ -11,7 +11,7 @@ import pytest
 
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.sources import SECRET, Sender, create_sender
-from tests.blueprints.support.world import Caller, World
+from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("alice")
 PUSHES = ["pull_request.opened", "pull_request.synchronize"]

@@ -13,8 +13,8 @@ from tests.blueprints.api_common.test_body_limits import send
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
-from tests.blueprints.support.world import Caller, World, unknown_id
 from tests.support.jobs import make_job
+from tests.support.world import Caller, World, unknown_id
 
 pytestmark = pytest.mark.usefixtures("alice")
 BODY = build_body()

@@ -16,7 +16,7 @@ from tests.blueprints.support.sources import (
     build_body,
     create_sender,
 )
-from tests.blueprints.support.world import Caller, World, unknown_id
+from tests.support.world import Caller, World, unknown_id
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
 BODY = build_body()

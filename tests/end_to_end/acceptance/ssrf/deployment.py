@@ -20,7 +20,7 @@ from restante.models.callbacks import CallbackChallenge
 from tests.blueprints.support.callbacks import SECRET
 from tests.end_to_end.acceptance.conftest import upgraded
 from tests.end_to_end.acceptance.deployment import call, fetch_token
-from tests.support.serving import Served
+from tests.support.serving import LiveServer
 
 OURS, OUR_ADDRESS = "inbox.example.org", "93.184.215.20"
 GRANTS = ("agent:p:read", "agent:p:claim", "agent:p:callback")
@@ -51,7 +51,7 @@ class Deployment:
             "RESTANTE_EGRESS_OWN": OUR_ADDRESS,
             "RESTANTE_EGRESS_CA_FILE": str(folder / "ca.pem"),
         }
-        self._served = Served(url, log=folder / "serve.log", settings=settings)
+        self._served = LiveServer(url, log=folder / "serve.log", settings=settings)
         self._served.wait_until_ready()
         self.agent_id = encode_id(Prefix.AGENT, agent.id)
         at = self._served.url

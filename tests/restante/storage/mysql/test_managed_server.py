@@ -28,11 +28,11 @@ from restante_agent.outbox import database as outbox
 from restante_agent.outbox.database import DatabaseMisconfigured
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
 from tests.blueprints.support.a2a import answer
-from tests.blueprints.support.world import open_world, verbs
 from tests.end_to_end.acceptance.deployment import Deployment, call
 from tests.support.databases import servers
 from tests.support.databases.proxy import database_proxy
-from tests.support.serving import RestanteCommand, Served
+from tests.support.serving import LiveServer, RestanteCommand
+from tests.support.world import open_world, verbs
 
 pytestmark = [pytest.mark.servers_only, pytest.mark.slow]
 
@@ -44,7 +44,7 @@ IDENTITY = "certificate and host name"
 class ManagedServer:
     """A server whose certificate names `localhost`, with the migrated database `mail`."""
 
-    server: servers.Server
+    server: servers.DatabaseServer
     files: Path
 
     def create_user(self, options: str = "", *, suffix: str = "") -> str:
@@ -284,7 +284,7 @@ def test_pool_waits_for_its_own_connection_at_the_limit(managed: ManagedServer) 
 
 
 def test_server_fits_its_pools_into_the_connection_limit(
-    managed: ManagedServer, serve: Callable[..., Served]
+    managed: ManagedServer, serve: Callable[..., LiveServer]
 ) -> None:
     served = serve(managed.url(managed.create_user("WITH MAX_USER_CONNECTIONS 5")), workers=2)
     with open_database(f"{managed.server.url}mail") as database:

@@ -20,9 +20,9 @@ from restante_agent.outbox import database as outbox
 from restante_agent.outbox.database import DatabaseMisconfigured
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import a2a, mcp, sources
-from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.proxy import DatabaseProxy, Reaction, build_error, database_proxy
+from tests.support.world import Caller, World, open_world, verbs
 
 pytestmark = pytest.mark.servers_only
 

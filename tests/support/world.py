@@ -23,9 +23,9 @@ from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
-from tests.blueprints.support.tickets import forbid_leaked_tickets
 from tests.support.databases.per_worker import release_engine
 from tests.support.serving import SECRET_KEY
+from tests.support.tickets import forbid_leaked_tickets
 from tests.support.warm import create_app_with_shared_routes, share_what_is_compiled
 
 ALL_VERBS = ("read", "claim", "publish", "memory")
