@@ -23,6 +23,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server.logs import make_formatter
 from tests.support import tiers
+from tests.support.clock import FakeClock
 from tests.support.databases import postgres
 from tests.support.databases.per_worker import (
     TestDatabase,
@@ -391,6 +392,11 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """Include the fields of each record in `caplog.text`."""
     caplog.handler.setFormatter(_CaptureFormatter())
     return caplog
+
+
+@pytest.fixture
+def clock() -> FakeClock:
+    return FakeClock()
 
 
 @pytest.fixture

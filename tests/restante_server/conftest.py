@@ -15,6 +15,7 @@ from restante.models.auth import Credential
 from restante.notifications.hub import Hub
 from restante.storage.clock import database_now
 from restante_server.streams import OpenStreams, Stream
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox
 
@@ -22,22 +23,8 @@ ISSUER = "http://127.0.0.1:8000"
 HEARTBEAT_SECONDS = 30.0
 
 
-class Clock:
-    """Monotonic time."""
-
-    now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
 @pytest.fixture
-def clock() -> Clock:
-    return Clock()
-
-
-@pytest.fixture
-def streams(clock: Clock) -> OpenStreams:
+def streams(clock: FakeClock) -> OpenStreams:
     return OpenStreams(Hub(), limit=100, heartbeat_seconds=HEARTBEAT_SECONDS, clock=clock)
 
 

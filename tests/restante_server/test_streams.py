@@ -14,17 +14,11 @@ from restante_server.streams import (
     OpenStreams,
     Stream,
 )
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
 P = b"p" * 16
-
-
-class Clock:
-    now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def agent(number: int) -> bytes:
@@ -32,12 +26,7 @@ def agent(number: int) -> bytes:
 
 
 @pytest.fixture
-def clock() -> Clock:
-    return Clock()
-
-
-@pytest.fixture
-def streams(clock: Clock) -> OpenStreams:
+def streams(clock: FakeClock) -> OpenStreams:
     return OpenStreams(Hub(), limit=30, heartbeat_seconds=30, clock=clock)
 
 
@@ -47,7 +36,9 @@ def opened(streams: OpenStreams, number: int = 1) -> Stream:
     return stream
 
 
-def test_a_ninth_stream_of_an_agent_closes_its_oldest(streams: OpenStreams, clock: Clock) -> None:
+def test_a_ninth_stream_of_an_agent_closes_its_oldest(
+    streams: OpenStreams, clock: FakeClock
+) -> None:
     mine = []
     for _ in range(MAX_STREAMS_PER_AGENT + 2):
         mine.append(opened(streams))
@@ -73,7 +64,7 @@ def test_a_draining_process_opens_none(streams: OpenStreams) -> None:
     assert streams.open(agent(1), [P], tenant_id=b"tenant", subscriber="token") is None
 
 
-def test_a_stream_ends_before_its_token(streams: OpenStreams, clock: Clock) -> None:
+def test_a_stream_ends_before_its_token(streams: OpenStreams, clock: FakeClock) -> None:
     stream = opened(streams)
     assert stream.expiry_reason is EndReason.LIFETIME
     streams.limit_to_token(stream, 600)
@@ -111,7 +102,7 @@ def test_reconnect_delays_are_jittered(streams: OpenStreams) -> None:
     assert max(waits) - min(waits) > 2000
 
 
-def test_sweep_backs_off_until_notified(streams: OpenStreams, clock: Clock) -> None:
+def test_sweep_backs_off_until_notified(streams: OpenStreams, clock: FakeClock) -> None:
     stream = opened(streams)
     pauses = []
     for _ in range(10):

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from restante.notifications.hub import Subscription
+from tests.support.clock import FakeClock
 from tests.support.world import Caller, World, unknown_id
 
 CLAIM = "A/inbox/claim"
@@ -93,14 +94,14 @@ def test_renewal_reports_the_lease_that_remains_after_a_long_poll(
     alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (item,) = hold(alice, bob, 1)
-    clock = [0.0]
+    clock = FakeClock(0.0)
 
     def publish_after_three_seconds(*_: Any) -> None:
-        clock[0] += 3
+        clock.now += 3
         bob.publish(alice)
 
     for module in ("claim", "settle"):
-        monkeypatch.setattr(f"blueprints.agents.{module}.monotonic", lambda: clock[0])
+        monkeypatch.setattr(f"blueprints.agents.{module}.monotonic", clock)
     monkeypatch.setattr(Subscription, "wait", publish_after_three_seconds)
     response = alice.post(CLAIM, {"renew": [item | {"lease_seconds": 10}], "wait_seconds": 20})
     assert response.json["results"][0]["lease_remaining_ms"] == 7000

@@ -18,6 +18,7 @@ from restante_agent import Client, RestanteError
 from restante_agent._internal.http import Request, Response
 from restante_agent.auth.store import SavedLogin
 from restante_agent.resources.base import Call
+from tests.support.clock import FakeClock
 
 
 def status(answer: Response) -> int:
@@ -40,13 +41,13 @@ class KilledBeforeStore(SavedLogin):
 
 
 def main(url: str, agent_id: str, folder: str, how: str) -> None:
-    now = [0.0]
+    clock = FakeClock(0.0)
     kind = KilledBeforeStore if how == "killed" else SavedLogin
     login = kind(url, agent_id, base=Path(folder))
-    with Client(url, _login=login, _monotonic=lambda: now[0], _wall=lambda: now[0]) as client:
+    with Client(url, _login=login, _monotonic=clock, _wall=clock) as client:
         _print_line("ready")
         for line in sys.stdin:
-            now[0] = float(line)
+            clock.now = float(line)
             try:
                 if how == "fresh":
                     client._run(client.session.fetch_token(None, fresh=True))

@@ -16,7 +16,8 @@ from restante.egress.connection import Certificate, Connection, Deadline
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
-from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
+from tests.restante.egress.canned import PUBLIC, FakeResolver
+from tests.support.clock import FakeClock
 from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World
 
@@ -92,7 +93,7 @@ class FakeReceiver:
     world: World
     receiver: Receiver
     names: FakeResolver
-    clock: Clock
+    clock: FakeClock
     waited: list[float]
 
 
@@ -106,7 +107,7 @@ def call_out_to(
 ) -> FakeReceiver:
     """Route the application's outgoing requests to a fake receiver."""
     outside = FakeReceiver(
-        world, receiver or Receiver(), FakeResolver(answers, error=error), Clock(), []
+        world, receiver or Receiver(), FakeResolver(answers, error=error), FakeClock(), []
     )
     state = world.state
     egress = Egress(

@@ -28,7 +28,8 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.storage.transaction import Database
 from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
-from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
+from tests.restante.egress.canned import PUBLIC, FakeResolver
+from tests.support.clock import FakeClock
 from tests.support.factories import AgentInbox
 from tests.support.serving import SECRET_KEY
 
@@ -42,7 +43,7 @@ class Hooks:
     database: Database
     receiver: Receiver = field(default_factory=Receiver)
     names: FakeResolver = field(default_factory=lambda: FakeResolver([[PUBLIC]]))
-    clock: Clock = field(default_factory=Clock)
+    clock: FakeClock = field(default_factory=FakeClock)
     policy: Policy = field(default_factory=Policy)
 
     def __post_init__(self) -> None:

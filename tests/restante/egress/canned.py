@@ -10,19 +10,10 @@ from restante.egress.connection import Connection, Deadline
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
+from tests.support.clock import FakeClock
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 PUBLIC = "93.184.215.14"
-
-
-class Clock:
-    """A clock that tests advance manually."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 class FakeResolver:
@@ -94,5 +85,5 @@ def canned(
         policy or Policy(),
         resolver=names or FakeResolver([[PUBLIC]]),
         connect=dial or FakeDialer(),
-        clock=Clock(),
+        clock=FakeClock(),
     )

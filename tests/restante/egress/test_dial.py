@@ -25,8 +25,9 @@ from restante.egress.connection import (
 )
 from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.url import parse_url
-from tests.restante.egress.canned import OK, Clock, FakeResolver
+from tests.restante.egress.canned import OK, FakeResolver
 from tests.restante.egress.servers import NAME, egress_to, saying, serving
+from tests.support.clock import FakeClock
 
 
 def test_connects_to_checked_address_with_url_host_as_sni(
@@ -53,11 +54,11 @@ def test_allowlisted_literal_is_verified_as_ip_address(
     with serving(authority, saying(OK), name="127.0.0.1") as server:
         target = parse_url(f"https://127.0.0.1:{server.port}/")
         dialler = Connector(create_tls_context(ca_file), ConnectionTimeouts())
-        line = dialler(ip_address("127.0.0.1"), target, Deadline(10, Clock()))
+        line = dialler(ip_address("127.0.0.1"), target, Deadline(10, FakeClock()))
         line.close()
         other = parse_url(f"https://127.0.0.2:{server.port}/")
         with pytest.raises(CallFailed) as failed:
-            dialler(ip_address("127.0.0.1"), other, Deadline(10, Clock()))
+            dialler(ip_address("127.0.0.1"), other, Deadline(10, FakeClock()))
     assert failed.value.cause is FailureCause.TLS
 
 
@@ -165,7 +166,7 @@ def test_response_is_read_with_or_without_close_notify(
 def test_certificate_names_are_capped_at_100(authority: trustme.CA, ca_file: Path) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(NAME, *(f"n{i}.example.com" for i in range(150))).configure_cert(context)
-    wire = _TcpConnection(SlowTlsSocket(context, Clock()), Deadline(30, Clock()), 5.0)  # type: ignore[arg-type]  # what a socket does here
+    wire = _TcpConnection(SlowTlsSocket(context, FakeClock()), Deadline(30, FakeClock()), 5.0)  # type: ignore[arg-type]  # what a socket does here
     certificate_info = _TlsConnection(wire, create_tls_context(ca_file), NAME).certificate
     assert certificate_info.names[0] == NAME
     assert len(certificate_info.names) == 100
@@ -200,7 +201,7 @@ def test_response_may_take_all_of_the_remaining_time(
 
 
 def test_wait_continues_after_an_answer_in_the_requests_group() -> None:
-    clock, group, peer = Clock(), RequestGroup(), Mock()
+    clock, group, peer = FakeClock(), RequestGroup(), Mock()
     deadline, started_at = Deadline(10, clock), clock.now
     deadline.restart(60, group)
 
@@ -237,7 +238,7 @@ def test_plain_http_to_an_issuer_on_loopback() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         target = parse_url(f"http://127.0.0.1:{listener.getsockname()[1]}/")
         line = Connector(create_tls_context(None), ConnectionTimeouts())(
-            ip_address("127.0.0.1"), target, Deadline(10, Clock())
+            ip_address("127.0.0.1"), target, Deadline(10, FakeClock())
         )
         peer, _ = listener.accept()
         with peer:
@@ -253,14 +254,14 @@ def test_plain_http_to_an_issuer_on_loopback() -> None:
 def test_peer_that_never_reads_times_out() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs, pytest.raises(CallFailed) as failed:
-        _TcpConnection(ours, Deadline(10, Clock()), 0.05).send(b"x" * 10_000_000)
+        _TcpConnection(ours, Deadline(10, FakeClock()), 0.05).send(b"x" * 10_000_000)
     assert failed.value.cause is FailureCause.TIMEOUT
 
 
 class SlowTlsSocket:
     """A socket whose peer is a TLS server in memory that sends a byte a second, or all at once."""
 
-    def __init__(self, context: ssl.SSLContext, clock: Clock) -> None:
+    def __init__(self, context: ssl.SSLContext, clock: FakeClock) -> None:
         self._clock = clock
         self._to_peer, self._from_peer = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._peer = context.wrap_bio(self._to_peer, self._from_peer, server_side=True)
@@ -305,7 +306,7 @@ def test_slow_tls_record_hits_the_overall_deadline(
     """Each read is quick but no TLS record completes, so a per-read timeout would never fire."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(NAME).configure_cert(context)
-    clock = Clock()
+    clock = FakeClock()
     dribble = SlowTlsSocket(context, clock)
     wire = _TcpConnection(dribble, Deadline(30, clock), 5.0)  # type: ignore[arg-type]  # what a socket does here
     dribble.slow = when == "handshake"

@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from restante.notifications.hub import DEDUPLICATION_SECONDS, Deduplicator
 from restante.notifications.notify import InboxSignal
+from tests.support.clock import FakeClock
 
 ME, P = b"m" * 16, b"p" * 16
-
-
-class Clock:
-    now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def test_echo_of_direct_notification_is_dropped() -> None:
@@ -38,7 +32,7 @@ def test_early_echo_does_not_suppress_later_notification() -> None:
 
 
 def test_matched_notification_is_not_expired_twice() -> None:
-    clock = Clock()
+    clock = FakeClock()
     echoes = Deduplicator(clock=clock)
     echoes.record_direct([InboxSignal(ME, P)])
     assert echoes.filter_new([InboxSignal(ME, P)]) == []
@@ -56,7 +50,7 @@ def test_seen_notifications_can_be_forgotten_immediately() -> None:
 
 
 def test_unmatched_notification_expires() -> None:
-    clock = Clock()
+    clock = FakeClock()
     echoes = Deduplicator(clock=clock)
     echoes.record_direct([InboxSignal(ME, P)])
     clock.now += DEDUPLICATION_SECONDS + 1

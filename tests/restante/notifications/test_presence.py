@@ -13,17 +13,11 @@ from restante.notifications.presence import (
     PresenceBuffer,
     write_presence,
 )
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant, pass_time
 
 ME, OTHER = b"m" * 16, b"o" * 16
-
-
-class Clock:
-    now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
 
 
 def row(database: TestDatabase, recipient_id: bytes) -> Any:
@@ -40,7 +34,7 @@ def test_no_activity_writes_nothing(database: TestDatabase) -> None:
 
 
 def test_agent_is_recorded_at_most_every_ten_seconds() -> None:
-    clock = Clock()
+    clock = FakeClock()
     notes = PresenceBuffer(clock=clock)
     notes.record(ME)
     notes.record(ME)
@@ -54,7 +48,7 @@ def test_agent_is_recorded_at_most_every_ten_seconds() -> None:
 
 
 def test_agents_are_written_in_bounded_batches() -> None:
-    notes = PresenceBuffer(clock=Clock())
+    notes = PresenceBuffer(clock=FakeClock())
     for number in range(MAX_ROWS + 5):
         notes.record(number.to_bytes(16))
     assert (len(notes.take()), len(notes.take()), len(notes.take())) == (MAX_ROWS, 5, 0)

@@ -15,23 +15,12 @@ from restante.notifications.tailer import (
     NotificationPruner,
     Tailer,
 )
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 
 pytestmark = pytest.mark.quick
 
 ME, P = b"m" * 16, b"p" * 16
-
-
-class Clock:
-    now = 0.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
-@pytest.fixture
-def clock() -> Clock:
-    return Clock()
 
 
 @pytest.fixture(autouse=True)
@@ -87,7 +76,7 @@ def test_id_allocated_before_start_is_found(database: TestDatabase) -> None:
     assert read(database, tailer) == [9]
 
 
-def test_rolled_back_ids_are_eventually_dropped(database: TestDatabase, clock: Clock) -> None:
+def test_rolled_back_ids_are_eventually_dropped(database: TestDatabase, clock: FakeClock) -> None:
     tailer = Tailer(clock=clock)
     put(database, 1)
     read(database, tailer)
@@ -101,7 +90,7 @@ def test_rolled_back_ids_are_eventually_dropped(database: TestDatabase, clock: C
 
 @pytest.mark.servers_only
 def test_row_of_a_long_transaction_is_found_at_its_commit(
-    database: TestDatabase, clock: Clock
+    database: TestDatabase, clock: FakeClock
 ) -> None:
     tailer, pruner = Tailer(clock=clock), NotificationPruner(clock=clock)
     put(database, 1)
@@ -171,7 +160,7 @@ def test_unknown_head_stays_none(database: TestDatabase) -> None:
     assert tailer.advance(database.run(tailer.read)) == [InboxSignal(ME, P, None)]
 
 
-def test_notifications_are_pruned_after_a_minute(database: TestDatabase, clock: Clock) -> None:
+def test_notifications_are_pruned_after_a_minute(database: TestDatabase, clock: FakeClock) -> None:
     pruner = NotificationPruner(clock=clock)
     assert database.run(pruner.run) == 0
     put(database, 1, 2, 3)
@@ -187,7 +176,7 @@ def test_notifications_are_pruned_after_a_minute(database: TestDatabase, clock: 
     assert database.run(pruner.run) == 1
 
 
-def test_pruning_does_not_reset_a_tailer(database: TestDatabase, clock: Clock) -> None:
+def test_pruning_does_not_reset_a_tailer(database: TestDatabase, clock: FakeClock) -> None:
     pruner, tailer = NotificationPruner(clock=clock), Tailer()
     put(database, 1, 2)
     read(database, tailer)

@@ -12,6 +12,7 @@ from restante.errors import Overloaded
 from restante.semaphore import ANONYMOUS, Owner
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import SHARES, Queue, Scheduler, Ticket
+from tests.support.clock import FakeClock
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.quick
@@ -21,16 +22,14 @@ MIB = 1024 * 1024
 
 
 @pytest.fixture
-def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    fake = Mock(now=0)
-    fake.monotonic = lambda: fake.now
-    fake.thread_time = float
-    monkeypatch.setattr(scheduler, "time", fake)
+def clock(monkeypatch: pytest.MonkeyPatch) -> FakeClock:
+    fake = FakeClock(0)
+    monkeypatch.setattr(scheduler, "time", Mock(monotonic=fake, thread_time=float))
     return fake
 
 
 @pytest.fixture
-def shared(clock: Mock, monkeypatch: pytest.MonkeyPatch) -> Scheduler:
+def shared(clock: FakeClock, monkeypatch: pytest.MonkeyPatch) -> Scheduler:
     """Return a scheduler in which a request that would wait is refused."""
     monkeypatch.setattr(scheduler, "MAX_WAIT_SECONDS", 0)
     monkeypatch.setattr(scheduler, "CONNECTION_WAIT_SECONDS", 0)
@@ -49,7 +48,7 @@ def test_each_tenant_has_its_own_share_of_each_queue(shared: Scheduler) -> None:
         assert take_all_turns(shared, QUIET.tenant, queue) == share.beside_others
 
 
-def test_share_is_small_until_the_other_tenant_is_idle(shared: Scheduler, clock: Mock) -> None:
+def test_share_is_small_until_the_other_tenant_is_idle(shared: Scheduler, clock: FakeClock) -> None:
     share = SHARES[Queue.NORMAL]
     for owner in (QUIET, NOISY, NOISY):
         shared.mark_active(owner.tenant)

@@ -17,7 +17,8 @@ from restante_server.jobs.streams import (
     AgentHeartbeatJob,
 )
 from restante_server.streams import EndReason, OpenStreams, Stream
-from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
+from tests.restante_server.conftest import HEARTBEAT_SECONDS
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, Tenant
 
@@ -62,7 +63,7 @@ def test_a_stream_that_is_due_gets_its_heartbeat(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
     notes: PresenceBuffer,
 ) -> None:
     stream = subscribe(inbox)
@@ -80,7 +81,7 @@ def test_revoked_stream_ends_within_one_heartbeat(
     database: TestDatabase,
     subscribe: Subscribe,
     tenant: Tenant,
-    clock: Clock,
+    clock: FakeClock,
     what: str,
 ) -> None:
     inbox, other = tenant.agent(), tenant.agent()
@@ -113,7 +114,7 @@ def test_stream_drops_projects_that_are_no_longer_granted(
     database: TestDatabase,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     stream = subscribe(inbox)
     gone = delete(GrantedScope).where(GrantedScope.scope == "agent:p:read")
@@ -129,7 +130,7 @@ def test_statement_count_does_not_grow_with_streams(
     database: TestDatabase,
     subscribe: Subscribe,
     tenant: Tenant,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     statements = []
 
@@ -158,7 +159,7 @@ def test_a_stream_ends_with_its_token(
     subscribe: Subscribe,
     streams: OpenStreams,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     stream = subscribe(inbox)
     streams.limit_to_token(stream, 100)
@@ -172,7 +173,7 @@ def test_streams_survive_a_short_database_outage(
     database: TestDatabase,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stream = subscribe(inbox)
@@ -200,7 +201,7 @@ def test_streams_survive_a_short_database_outage(
 
 
 def test_stuck_writer_is_disconnected(
-    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, inbox: AgentInbox, clock: Clock
+    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, inbox: AgentInbox, clock: FakeClock
 ) -> None:
     stream, stream.connection = (created := subscribe(inbox)), FakeConnection()
     assert stream is created
@@ -232,7 +233,7 @@ def test_many_streams_are_checked_in_batches_and_on_time(
     subscribe: Subscribe,
     streams: OpenStreams,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     count = 200
     streams.limit = 2 * count

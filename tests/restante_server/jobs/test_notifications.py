@@ -12,7 +12,7 @@ from restante.notifications.notify import InboxSignal
 from restante_server.jobs import passes
 from restante_server.jobs.notifications import LINGER_SECONDS, NotificationPollJob
 from restante_server.streams import OpenStreams, Stream
-from tests.restante_server.conftest import Clock
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.databases.plans import statements_of
 from tests.support.factories import AgentInbox, pass_time
@@ -37,7 +37,7 @@ def test_commit_on_another_host_notifies_local_streams(
 
 
 def test_polling_costs_one_statement_and_follows_the_subscribers(
-    database: TestDatabase, inbox: AgentInbox, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    database: TestDatabase, inbox: AgentInbox, clock: FakeClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(NotificationPollJob, "is_looping", True)
     monkeypatch.setattr("restante.notifications.tailer.MAX_GAPS", 0)  # Earlier tests leave gaps.
@@ -103,7 +103,7 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
     streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     stream = subscribe(inbox)
@@ -151,7 +151,7 @@ def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
     streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     sweeper = make_job("sweep", database, streams=streams)
     stream = subscribe(inbox)
@@ -175,7 +175,7 @@ def test_lost_notification_is_recovered_within_a_minute(
     streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     sweeper = make_job("sweep", database, streams=streams)
     stream = subscribe(inbox)
@@ -197,7 +197,7 @@ def test_overdue_timer_notifies_the_stream(
     streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     sweeper = make_job("sweep", database, streams=streams)
     inbox.publish()

@@ -9,6 +9,7 @@ import pytest
 from restante.lifecycle import State
 from restante_server.jobs import passes
 from restante_server.jobs.round_robin import TIME_SLICE_SECONDS, RoundRobin
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant, make_tenant, pass_time
 from tests.support.jobs import make_job
@@ -29,11 +30,11 @@ def test_tenant_behind_a_backlog_gets_its_turns() -> None:
 
 
 def test_slow_tenant_is_left_for_the_next_pass() -> None:
-    now, served = [0.0], []
-    turns = RoundRobin(list_three, 3, timed=True, clock=lambda: now[0])
+    clock, served = FakeClock(0), []
+    turns = RoundRobin(list_three, 3, timed=True, clock=clock)
     for item in turns:
         served.append(item)
-        now[0] += TIME_SLICE_SECONDS * item.startswith("a")
+        clock.now += TIME_SLICE_SECONDS * item.startswith("a")
     assert served == ["a1", "b1", "b2"]
     assert turns.is_cut_short
 

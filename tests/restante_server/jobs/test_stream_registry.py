@@ -13,7 +13,7 @@ from restante.notifications.hub import Hub
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
 from restante_server.streams import EndReason, OpenStreams, Stream
-from tests.restante_server.conftest import Clock
+from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, pass_time
 
@@ -53,7 +53,7 @@ def test_a_ninth_stream_closes_the_oldest_of_another_process(
     database: TestDatabase,
     subscribe: Subscribe,
     inbox: AgentInbox,
-    clock: Clock,
+    clock: FakeClock,
 ) -> None:
     mine = []
     for _ in range(MAX_STREAMS_PER_AGENT):

@@ -8,15 +8,15 @@ import pytest
 from greenlet import getcurrent, greenlet
 
 from restante_server.serving.connections import OpenConnections
+from tests.support.clock import FakeClock
 
 MIB = 1024 * 1024
 PIECE = 64 * 1024
 
 
 @pytest.fixture(autouse=True)
-def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    fake = Mock(now=0)
-    fake.monotonic = lambda: fake.now
+def clock(monkeypatch: pytest.MonkeyPatch) -> FakeClock:
+    fake = FakeClock(0)
     monkeypatch.setattr("restante_server.serving.connections.time", fake)
     return fake
 
@@ -43,7 +43,7 @@ class Upload:
 
 
 @pytest.mark.parametrize("trickles", [False, True])
-def test_stalled_upload_is_closed_before_an_older_one(clock: Mock, *, trickles: bool) -> None:
+def test_stalled_upload_is_closed_before_an_older_one(clock: FakeClock, *, trickles: bool) -> None:
     connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
     queued, receiving, stalled = (Upload(connections) for _ in range(3))
     queued.is_queued = True
@@ -57,7 +57,7 @@ def test_stalled_upload_is_closed_before_an_older_one(clock: Mock, *, trickles: 
     assert connections.all == {queued.connection, receiving.connection, newest.connection}
 
 
-def test_rejected_upload_is_closed_first_however_fast_it_is(clock: Mock) -> None:
+def test_rejected_upload_is_closed_first_however_fast_it_is(clock: FakeClock) -> None:
     connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
     receiving, rejected = Upload(connections), connections.add(Mock(fileno=lambda: -1, recv=bytes))
     rejected.has_request = rejected.has_response = True

@@ -18,44 +18,22 @@ from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.python.fake_server import FakeServer, served, transport_for
 from tests.sdk.python.real_server import Server
+from tests.support.clock import FakeClock
 
 BASE = "http://localhost:8000"
 
 
-class ManualClock:
-    """A monotonic clock that only `sleep` advances. It records every sleep."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-        self.slept: list[float] = []
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def sleep(self, seconds: float) -> None:
-        self.slept.append(seconds)
-        self.now += seconds
-
-    async def asleep(self, seconds: float) -> None:
-        self.sleep(seconds)
-
-
 @pytest.fixture
-def clock() -> ManualClock:
-    return ManualClock()
-
-
-@pytest.fixture
-def inbox(clock: ManualClock) -> FakeInbox:
+def inbox(clock: FakeClock) -> FakeInbox:
     return FakeInbox(clock.monotonic)
 
 
 @pytest.fixture
-def client(inbox: FakeInbox, clock: ManualClock) -> Client:
+def client(inbox: FakeInbox, clock: FakeClock) -> Client:
     return make_client(inbox, clock)
 
 
-def make_client(inbox: FakeInbox, clock: ManualClock, **options: Any) -> Client:
+def make_client(inbox: FakeInbox, clock: FakeClock, **options: Any) -> Client:
     settings = {
         "http_client": httpx2.Client(transport=transport_for(inbox)),
         "_random": Random(7),
@@ -138,7 +116,7 @@ def real_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 @pytest.fixture
 def make_fetcher(
-    inbox: FakeInbox, clock: ManualClock, tmp_path: Path
+    inbox: FakeInbox, clock: FakeClock, tmp_path: Path
 ) -> Iterator[Callable[..., ManualFetcher]]:
     created: list[ManualFetcher] = []
     client = make_client(inbox, clock, max_retries=0)

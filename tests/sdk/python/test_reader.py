@@ -9,15 +9,16 @@ import pytest
 
 from restante_agent import Reader, Unreachable
 from restante_agent.errors import Overloaded
-from tests.sdk.python.conftest import ManualClock, make_client
+from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
 from tests.sdk.python.fake_server import ConnectionBroken
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
 
-def make_reader(inbox: FakeInbox, clock: ManualClock, path: Path, **options: Any) -> Reader:
+def make_reader(inbox: FakeInbox, clock: FakeClock, path: Path, **options: Any) -> Reader:
     client = make_client(inbox, clock)
     return Reader(client, state_dir=path, limit=3, _sleep=clock.sleep, **options)
 
@@ -27,7 +28,7 @@ def numbers(reader: Reader) -> list[int]:
 
 
 def test_each_page_is_read_once_across_runs(
-    inbox: FakeInbox, clock: ManualClock, tmp_path: Path
+    inbox: FakeInbox, clock: FakeClock, tmp_path: Path
 ) -> None:
     for _ in range(7):
         inbox.publish()
@@ -38,9 +39,7 @@ def test_each_page_is_read_once_across_runs(
     assert numbers(make_reader(inbox, clock, tmp_path, name="another")) == list(range(1, 9))
 
 
-def test_unfinished_page_is_read_again(
-    inbox: FakeInbox, clock: ManualClock, tmp_path: Path
-) -> None:
+def test_unfinished_page_is_read_again(inbox: FakeInbox, clock: FakeClock, tmp_path: Path) -> None:
     for _ in range(5):
         inbox.publish()
     pages = make_reader(inbox, clock, tmp_path).pages(follow=False)
@@ -52,7 +51,7 @@ def test_unfinished_page_is_read_again(
 
 @pytest.mark.parametrize("has_state", [True, False])
 def test_cursor_gone_moves_the_saved_position(
-    inbox: FakeInbox, clock: ManualClock, tmp_path: Path, *, has_state: bool
+    inbox: FakeInbox, clock: FakeClock, tmp_path: Path, *, has_state: bool
 ) -> None:
     recovered = []
     inbox.publish()
@@ -69,7 +68,7 @@ def test_cursor_gone_moves_the_saved_position(
     assert inbox.count("/state") == 1
 
 
-def test_follow_outlasts_an_outage(inbox: FakeInbox, clock: ManualClock, tmp_path: Path) -> None:
+def test_follow_outlasts_an_outage(inbox: FakeInbox, clock: FakeClock, tmp_path: Path) -> None:
     inbox.publish()
     left = [20]
 

@@ -23,6 +23,7 @@ from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pyt
 )
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
+from tests.support.clock import FakeClock
 from tests.support.world import World
 
 pytestmark = pytest.mark.quick
@@ -217,13 +218,13 @@ def test_key_refresh_is_rate_limited(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:
     kept = world.state.oidc_flow.provider._keys
-    clock = [1000.0]
-    kept._monotonic = lambda: clock[0]
+    clock = FakeClock(1000.0)
+    kept._monotonic = clock
     assert visitor.sign_in().status_code == 303
     provider.key, provider.kid = RSAKey.generate_key(2048), "second"
     provider.keys = [provider.jwk(provider.key, "second")]
     assert visitor.sign_in().status_code == 400  # The keys were fetched too recently.
-    clock[0] += 31
+    clock.now += 31
     assert visitor.sign_in().status_code == 303
     assert provider.calls.count("/jwks") == 2
     for _ in range(3):

@@ -18,8 +18,8 @@ from restante_agent._internal.http import Request, Response
 from restante_agent.auth.encryption import Keychain, KeychainError
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from restante_agent.resources.base import Call
-from tests.sdk.python.conftest import ManualClock
 from tests.sdk.python.fake_responses import AGENT
+from tests.support.clock import FakeClock
 
 BASE = "http://localhost:8000"
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
@@ -160,7 +160,7 @@ ECHO_TOKEN = Call(Request(method="GET", path="/echo"), bearer)
 class SharedLogin:
     """One stored login and the clients that share it, each with its own store object."""
 
-    def __init__(self, clock: ManualClock, directory: Path) -> None:
+    def __init__(self, clock: FakeClock, directory: Path) -> None:
         self.clock, self.directory = clock, directory
         self.server = FakeOAuthServer(clock.monotonic)
         self.log_in()

@@ -28,14 +28,14 @@ from tests.sdk.python.auth.fake_oauth_server import (
     oauth_error,
     reset_connection,
 )
-from tests.sdk.python.conftest import ManualClock
 from tests.sdk.python.fake_responses import AGENT
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
 
 class Device:
-    def __init__(self, clock: ManualClock, directory: Path) -> None:
+    def __init__(self, clock: FakeClock, directory: Path) -> None:
         self.clock, self.directory = clock, directory
         self.server = FakeOAuthServer(clock.monotonic)
         self.shown_codes: list[DeviceCodes] = []
@@ -81,7 +81,7 @@ class Device:
 
 
 @pytest.fixture
-def device(clock: ManualClock, tmp_path: Path) -> Device:
+def device(clock: FakeClock, tmp_path: Path) -> Device:
     return Device(clock, tmp_path)
 
 

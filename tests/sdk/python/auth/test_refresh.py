@@ -23,14 +23,14 @@ from tests.sdk.python.auth.fake_oauth_server import (
     oauth_error,
     reset_connection,
 )
-from tests.sdk.python.conftest import ManualClock
 from tests.sdk.python.fake_responses import AGENT
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
 
 @pytest.fixture
-def shared(clock: ManualClock, tmp_path: Path) -> SharedLogin:
+def shared(clock: FakeClock, tmp_path: Path) -> SharedLogin:
     return SharedLogin(clock, tmp_path)
 
 

@@ -24,6 +24,7 @@ from restante_agent.auth.signing import signature_headers
 from restante_agent.errors import Unauthenticated
 from restante_agent.types import SigningKey
 from tests.sdk.python.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer
+from tests.support.clock import FakeClock
 from tests.support.vectors import rfc9421 as vectors
 
 pytestmark = pytest.mark.quick
@@ -100,16 +101,6 @@ def test_signature_matches_the_test_vector(vector: dict[str, Any]) -> None:
     assert key.verifies(read.signature, base)
 
 
-class WallClock:
-    """The client's wall clock."""
-
-    def __init__(self, now: float) -> None:
-        self.now = now
-
-    def __call__(self) -> float:
-        return self.now
-
-
 @pytest.fixture
 def server() -> FakeSigningServer:
     return FakeSigningServer()
@@ -122,7 +113,7 @@ def open_client(server: FakeSigningServer, tmp_path: Path) -> Callable[..., Clie
     def make(*, client_id: str = AGENT, **options: Any) -> Client:
         arguments = {
             "state_dir": tmp_path,
-            "_wall": WallClock(server.now),
+            "_wall": FakeClock(server.now),
             "_sleep": lambda _: None,
             "http_client": httpx2.Client(transport=server.transport()),
             **options,
@@ -156,7 +147,7 @@ def test_concurrent_async_requests_create_one_key(
                 "secret",
                 http_client=httpx2.AsyncClient(transport=server.transport()),
                 state_dir=tmp_path,
-                _wall=WallClock(server.now),
+                _wall=FakeClock(server.now),
             ) as client,
             anyio.create_task_group() as group,
         ):
@@ -204,7 +195,7 @@ def test_retry_gets_a_new_signature(
 def test_key_is_rotated_before_it_expires(
     server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
-    wall = WallClock(server.now)
+    wall = FakeClock(server.now)
     client = open_client(sign=True, _wall=wall)
     client.inbox.stats()
     for seconds in (DAY * 0.7, DAY * 0.1):
@@ -229,7 +220,7 @@ def test_revoked_key_is_replaced(
 def test_clock_skew_is_corrected_from_the_date_header(
     server: FakeSigningServer, open_client: Callable[..., Client], skew: float
 ) -> None:
-    client = open_client(_wall=WallClock(server.now + skew))
+    client = open_client(_wall=FakeClock(server.now + skew))
     client.inbox.stats()
     client.inbox.stats()
     assert (server.seen["accepted"], server.seen["mint"]) == (2, 1)
@@ -267,7 +258,7 @@ def test_refused_key_is_an_access_error(
 def test_call_survives_a_sleep_before_each_of_many_attempts(
     server: FakeSigningServer, open_client: Callable[..., Client], path: str
 ) -> None:
-    clock, sleeps = WallClock(server.now), [1800] * 16
+    clock, sleeps = FakeClock(server.now), [1800] * 16
 
     def sleep_first(request: httpx2.Request) -> httpx2.Response:
         if sleeps and request.url.path.endswith(path):
@@ -313,7 +304,7 @@ def test_overlapping_requests_correct_the_clock_once(
         return response
 
     client = open_client(
-        _wall=WallClock(server.now - 7200),
+        _wall=FakeClock(server.now - 7200),
         http_client=httpx2.Client(transport=httpx2.MockTransport(overlap)),
     )
     client.inbox.stats()

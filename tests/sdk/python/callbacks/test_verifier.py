@@ -16,6 +16,7 @@ from restante.callbacks.signing import WebhookKeys, build_signed_headers
 from restante.egress.url import parse_url
 from restante_agent import ConfigurationError
 from restante_agent.callbacks import ChallengeResponse, Message, VerificationError, Verifier
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
@@ -65,32 +66,32 @@ def test_malformed_challenge_gets_no_mac(challenge: str | None) -> None:
 
 @pytest.mark.parametrize("jwks", [JWKS, None], ids=["both", "secret only"])
 def test_replay_is_rejected_even_with_a_rewritten_signature(jwks: Any) -> None:
-    now = [SECONDS]
-    verifier, headers = Verifier(secrets=[NEW, OLD], jwks=jwks, _clock=lambda: now[0]), fields()
+    clock = FakeClock(SECONDS)
+    verifier, headers = Verifier(secrets=[NEW, OLD], jwks=jwks, _clock=clock), fields()
     verifier.verify("POST", URL, headers, BODY)
     original = headers["webhook-signature"]
     for signature in (original, f"{original} v1,AAAA", " ".join(reversed(original.split(" ")))):
-        now[0] += 100
+        clock.now += 100
         with pytest.raises(VerificationError, match="replay"):
             verifier.verify("POST", URL, {**headers, "webhook-signature": signature}, BODY)
     if jwks is not None:
-        now[0] = SECONDS
+        clock.now = SECONDS
         assert verifier.verify("POST", URL, fields(), BODY).id == "evt_1"  # type: ignore[union-attr]  # a retry has a new signature
 
 
 def test_keys_are_refetched_when_stale_or_unknown() -> None:
-    now, key_sets = [SECONDS - 25], [{"keys": []}, JWKS, {"keys": []}]
-    verifier = Verifier(secrets=[NEW], jwks=lambda: key_sets.pop(0), _clock=lambda: now[0])
+    clock, key_sets = FakeClock(SECONDS - 25), [{"keys": []}, JWKS, {"keys": []}]
+    verifier = Verifier(secrets=[NEW], jwks=lambda: key_sets.pop(0), _clock=clock)
     rejected = pytest.raises(VerificationError, match="key is unknown")
     with rejected:
         verifier.verify("POST", URL, fields(), BODY)
     with rejected:  # The keys are not fetched again within ten seconds.
         verifier.verify("POST", URL, fields(), BODY)
-    now[0] += 10
+    clock.now += 10
     assert verifier.verify("POST", URL, fields(), BODY)
-    now[0] += 299
+    clock.now += 299
     assert verifier.verify("POST", URL, fields(), BODY)
-    now[0] += 1
+    clock.now += 1
     with rejected:  # The server has removed the key.
         verifier.verify("POST", URL, fields(), BODY)
 

@@ -18,10 +18,11 @@ from restante_agent import (
     Unreachable,
     caused_by,
 )
-from tests.sdk.python.conftest import ManualClock, make_client
+from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
 from tests.sdk.python.fake_server import ConnectionBroken
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
@@ -37,7 +38,7 @@ class ScriptedInbox(FakeInbox):
     A step is a body, a reply, an exception, or `HELD` for a long poll that ends without news.
     """
 
-    def __init__(self, clock: ManualClock) -> None:
+    def __init__(self, clock: FakeClock) -> None:
         super().__init__(clock.monotonic)
         self.clock, self.script = clock, []
         self.queries: list[dict[str, str]] = []
@@ -59,7 +60,7 @@ class ScriptedInbox(FakeInbox):
 
 
 @pytest.fixture
-def inbox(clock: ManualClock) -> ScriptedInbox:
+def inbox(clock: FakeClock) -> ScriptedInbox:
     return ScriptedInbox(clock)
 
 
@@ -92,7 +93,7 @@ def test_type_defaults_to_the_payload_and_then_to_request(
 
 
 def test_long_polls_end_at_the_deadline_and_the_result_can_be_fetched_later(
-    inbox: ScriptedInbox, client: Client, clock: ManualClock
+    inbox: ScriptedInbox, client: Client, clock: FakeClock
 ) -> None:
     inbox.script = [HELD]
     with pytest.raises(AskTimedOut, match=EVENT) as raised:
@@ -119,7 +120,7 @@ def test_outage_longer_than_the_retry_policy_is_survived(
 
 
 def test_outage_ends_at_the_deadline(
-    inbox: ScriptedInbox, client: Client, clock: ManualClock
+    inbox: ScriptedInbox, client: Client, clock: FakeClock
 ) -> None:
     inbox.script = [ConnectionBroken()]
     with pytest.raises(AskTimedOut, match="The last request failed") as raised:

@@ -11,15 +11,16 @@ import pytest
 from restante_agent import AsyncClient, Publication, StaleClaim
 from restante_agent.types import InboxUpdated
 from tests.sdk.python.client.test_client import bodies, fail_first, lose_first
-from tests.sdk.python.conftest import BASE, ManualClock
+from tests.sdk.python.conftest import BASE
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, problem
 from tests.sdk.python.fake_server import FakeServer, transport_for
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
 
-def make_async_client(inbox: FakeInbox, clock: ManualClock) -> AsyncClient:
+def make_async_client(inbox: FakeInbox, clock: FakeClock) -> AsyncClient:
     return AsyncClient(
         BASE,
         AGENT,
@@ -31,7 +32,7 @@ def make_async_client(inbox: FakeInbox, clock: ManualClock) -> AsyncClient:
     )
 
 
-def test_publish_claim_and_ack(inbox: FakeInbox, clock: ManualClock) -> None:
+def test_publish_claim_and_ack(inbox: FakeInbox, clock: FakeClock) -> None:
     async def run() -> None:
         async with make_async_client(inbox, clock) as client:
             await client.publish(
@@ -49,7 +50,7 @@ def test_publish_claim_and_ack(inbox: FakeInbox, clock: ManualClock) -> None:
     assert inbox.all_completed()
 
 
-def test_concurrent_calls_share_one_token_request(inbox: FakeInbox, clock: ManualClock) -> None:
+def test_concurrent_calls_share_one_token_request(inbox: FakeInbox, clock: FakeClock) -> None:
     fail_first(inbox, "/token", problem(503, "overloaded"))
 
     async def run() -> None:

@@ -19,10 +19,11 @@ from restante_agent import (
 )
 from restante_agent.errors import InvalidClient, Unauthenticated, UnexpectedResponse
 from restante_agent.types import RetryPolicy
-from tests.sdk.python.conftest import BASE, ManualClock, make_client
+from tests.sdk.python.conftest import BASE, make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, Reply, problem
 from tests.sdk.python.fake_server import ConnectionBroken
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
@@ -77,7 +78,7 @@ def test_publish_claim_and_ack(inbox: FakeInbox, client: Client) -> None:
 
 
 def test_token_is_reused_until_shortly_before_expiry(
-    inbox: FakeInbox, client: Client, clock: ManualClock
+    inbox: FakeInbox, client: Client, clock: FakeClock
 ) -> None:
     client.inbox.stats()
     clock.now += 539
@@ -108,7 +109,7 @@ def test_publish_requests_the_publish_scope(inbox: FakeInbox, client: Client) ->
     assert asked == [None, "agent:a:publish agent:b:publish"]
 
 
-def test_explicit_scope_is_used_for_every_token(inbox: FakeInbox, clock: ManualClock) -> None:
+def test_explicit_scope_is_used_for_every_token(inbox: FakeInbox, clock: FakeClock) -> None:
     client = make_client(inbox, clock, scope="agent:demo:publish agent:demo:read")
     client.inbox.stats()
     client.publish(Publication(recipients=[AGENT], project="demo", type="t", payload={}))
@@ -161,9 +162,7 @@ def test_retried_release_is_not_reported_as_stale(inbox: FakeInbox, client: Clie
     assert stale.value.current_generation == 1
 
 
-def test_retry_after_is_never_shortened(
-    inbox: FakeInbox, client: Client, clock: ManualClock
-) -> None:
+def test_retry_after_is_never_shortened(inbox: FakeInbox, client: Client, clock: FakeClock) -> None:
     fail_first(
         inbox, "/stats", problem(429, "rate-limited", retry_after=7), problem(503, "overloaded")
     )
@@ -174,7 +173,7 @@ def test_retry_after_is_never_shortened(
 
 
 def test_retry_after_beyond_the_budget_raises(
-    inbox: FakeInbox, client: Client, clock: ManualClock
+    inbox: FakeInbox, client: Client, clock: FakeClock
 ) -> None:
     fail_first(inbox, "/stats", problem(429, "rate-limited", retry_after=300))
     with pytest.raises(RateLimited) as limited:
@@ -191,7 +190,7 @@ def test_inbox_full_is_not_retried(inbox: FakeInbox, client: Client) -> None:
     assert inbox.count("/events") == 1
 
 
-def test_attempts_are_bounded(inbox: FakeInbox, clock: ManualClock) -> None:
+def test_attempts_are_bounded(inbox: FakeInbox, clock: FakeClock) -> None:
     client = make_client(inbox, clock, max_retries=RetryPolicy(attempts=3))
     fail_first(inbox, "/stats", *[ConnectionBroken] * 9)
     with pytest.raises(Unreachable):
@@ -226,7 +225,7 @@ def test_link_to_another_origin_gets_no_token(client: Client) -> None:
 
 
 def test_wrong_secret_raises_invalid_client_without_retry(
-    inbox: FakeInbox, clock: ManualClock
+    inbox: FakeInbox, clock: FakeClock
 ) -> None:
     client = make_client(inbox, clock)
     object.__setattr__(client.session.credentials, "client_secret", "wrong")

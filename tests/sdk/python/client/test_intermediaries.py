@@ -24,12 +24,13 @@ from tests.sdk.js.node_tests import with_package
 from tests.sdk.python.agents import ManualFetcher
 from tests.sdk.python.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
 from tests.sdk.python.auth.test_device_flow import Device
-from tests.sdk.python.conftest import ManualClock, make_client
+from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply
 from tests.sdk.python.fake_server import encoded
 from tests.sdk.python.real_server import COMMAND, PROJECT, Server
 from tests.sdk.python.worker.test_results import TOO_LARGE, outcome, publish
+from tests.support.clock import FakeClock
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.programs.npm import node
@@ -90,7 +91,7 @@ def open_stream(client: Client) -> None:
     ],
 )
 def test_intermediary_response_is_a_temporary_failure(
-    inbox: FakeInbox, clock: ManualClock, tmp_path: Path, *, response: Reply, path: str, call: Any
+    inbox: FakeInbox, clock: FakeClock, tmp_path: Path, *, response: Reply, path: str, call: Any
 ) -> None:
     inbox.before = lambda _, asked, __: response if asked.endswith(path) else None
     client = make_client(inbox, clock, sign=path == "/signing-keys", state_dir=tmp_path)
@@ -114,7 +115,7 @@ def test_recovery_waits_for_the_state_instead_of_skipping_it(
 
 
 def test_refresh_and_logout_keep_the_stored_login(
-    clock: ManualClock, tmp_path: Path, response: Reply, monkeypatch: pytest.MonkeyPatch
+    clock: FakeClock, tmp_path: Path, response: Reply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     family = SharedLogin(clock, tmp_path)
     before = family.tokens
@@ -130,7 +131,7 @@ def test_refresh_and_logout_keep_the_stored_login(
 
 
 def test_device_login_keeps_polling(
-    clock: ManualClock, tmp_path: Path, response: Reply, monkeypatch: pytest.MonkeyPatch
+    clock: FakeClock, tmp_path: Path, response: Reply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     device, until = Device(clock, tmp_path), clock.now + 30
     device.approve_after(0)

@@ -18,8 +18,8 @@ from restante_agent.errors import IntermediaryError
 from restante_agent.interactive import watcher as watcher_module
 from restante_agent.interactive.watcher import WakePauses, WakeWatcher
 from restante_agent.resources.base import Call
-from tests.sdk.python.conftest import ManualClock
 from tests.sdk.python.real_server import PROJECT, Server
+from tests.support.clock import FakeClock
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
@@ -29,7 +29,7 @@ class Inbox:
     client: Client
     async_client: AsyncClient
     directory: Path
-    clock: ManualClock
+    clock: FakeClock
 
     def publish(self, count: int = 1, **options: Any) -> str:
         note = Publication(
@@ -53,7 +53,7 @@ class Inbox:
 
 
 @pytest.fixture
-async def inbox(real_server: Server, tmp_path: Path, clock: ManualClock) -> AsyncIterator[Inbox]:
+async def inbox(real_server: Server, tmp_path: Path, clock: FakeClock) -> AsyncIterator[Inbox]:
     account = real_server.agent()
     with account.client() as client:
         async with account.async_client() as async_client:
@@ -137,7 +137,7 @@ async def test_events_left_behind_cause_another_wake(
 
 
 async def test_held_lease_delays_the_next_wake_for_a_limited_time(
-    inbox: Inbox, monkeypatch: pytest.MonkeyPatch, clock: ManualClock
+    inbox: Inbox, monkeypatch: pytest.MonkeyPatch, clock: FakeClock
 ) -> None:
     monkeypatch.setattr(agent_clock, "elapsed_seconds", clock.monotonic)
     watcher = await inbox.start()
@@ -209,7 +209,7 @@ async def test_suspend_replaces_the_stream_and_the_token(
 
 
 def test_clock_set_back_or_damaged_file_does_not_extend_a_pause(
-    tmp_path: Path, clock: ManualClock
+    tmp_path: Path, clock: FakeClock
 ) -> None:
     pauses = WakePauses(tmp_path / "wake.json", clock.monotonic)
     pauses.record_wake(0.0)

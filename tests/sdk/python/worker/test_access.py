@@ -23,9 +23,10 @@ from restante_agent.worker.backoff import MAX_BACKOFF_SECONDS, AccessLog, Reconn
 from restante_agent.worker.journal import Position
 from restante_agent.worker.loop import PROJECT_RETRY_SECONDS
 from tests.sdk.python.agents import ManualFetcher, claim_requests
-from tests.sdk.python.conftest import AccessDenial, ManualClock, make_client, pass_through
+from tests.sdk.python.conftest import AccessDenial, make_client, pass_through
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import Reply, problem
+from tests.support.clock import FakeClock
 
 
 def logged(caplog: pytest.LogCaptureFixture, prefix: str) -> list[str]:
@@ -35,7 +36,7 @@ def logged(caplog: pytest.LogCaptureFixture, prefix: str) -> list[str]:
 def test_denied_claims_back_off_and_resume(
     make_fetcher: Callable[..., ManualFetcher],
     inbox: FakeInbox,
-    clock: ManualClock,
+    clock: FakeClock,
     deny_access: AccessDenial,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -101,7 +102,7 @@ def test_run_until_empty_does_not_wait_for_access(
 def test_denied_project_does_not_block_the_others(
     make_fetcher: Callable[..., ManualFetcher],
     inbox: FakeInbox,
-    clock: ManualClock,
+    clock: FakeClock,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     run = make_fetcher(projects=("a", "demo"))
@@ -129,7 +130,7 @@ def test_denied_project_does_not_block_the_others(
 
 
 def test_agent_without_read_scope_can_claim(
-    make_fetcher: Callable[..., ManualFetcher], inbox: FakeInbox, clock: ManualClock
+    make_fetcher: Callable[..., ManualFetcher], inbox: FakeInbox, clock: FakeClock
 ) -> None:
     """Fetching the head, and the state after a 410, is optional."""
 
@@ -161,7 +162,7 @@ def test_denied_stream_backs_off_and_never_reconnects_immediately() -> None:
 
 def test_reader_waits_for_access_only_if_it_had_access(
     inbox: FakeInbox,
-    clock: ManualClock,
+    clock: FakeClock,
     tmp_path: Path,
     deny_access: AccessDenial,
     caplog: pytest.LogCaptureFixture,

@@ -15,10 +15,11 @@ from hypothesis import strategies as st
 from restante_agent import Agent, Client, Delivery, Publication
 from restante_agent.types import RetryPolicy
 from tests.end_to_end.acceptance.seeds import new_seed
-from tests.sdk.python.conftest import ManualClock, make_client
+from tests.sdk.python.conftest import make_client
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply, problem
 from tests.sdk.python.fake_server import ConnectionBroken, served
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +59,7 @@ class Faults:
 
 @given(st.lists(st.none() | st.sampled_from(FAULTS), max_size=60))
 def test_publish_claim_and_ack_take_effect_once(plan: list[str | None]) -> None:
-    clock = ManualClock()
+    clock = FakeClock()
     inbox = FakeInbox(clock.monotonic)
     client = make_client(
         inbox, clock, max_retries=RetryPolicy(attempts=100, budget_seconds=1e6, cap_seconds=0.001)

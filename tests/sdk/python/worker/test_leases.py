@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from restante_agent.types import StopReason
 from restante_agent.worker.state import LeaseTable
 from tests.sdk.python.agents import make_delivery
+from tests.support.clock import FakeClock
 
 pytestmark = pytest.mark.quick
 
@@ -45,14 +46,14 @@ def test_renewed_lease_is_due_later_and_removed_lease_never() -> None:
 
 
 def test_remaining_lease_time_uses_the_local_clock() -> None:
-    now = [100.0]
-    delivery = make_delivery(clock=lambda: now[0])
+    clock = FakeClock(100.0)
+    delivery = make_delivery(clock=clock)
     assert delivery.lease_remaining_ms == 60_000
-    now[0] = 130.5
+    clock.now = 130.5
     assert delivery.lease_remaining_ms == 29_500
     delivery.extend(200.0)
     assert delivery.lease_remaining_ms == 69_500
-    now[0] = 300.0
+    clock.now = 300.0
     assert delivery.lease_remaining_ms == 0
 
 

@@ -14,10 +14,10 @@ from restante_agent.client import run_blocking
 from restante_agent.types import Summary
 from restante_agent.worker import loop
 from tests.sdk.python.agents import ManualFetcher, claim_requests, make_agent, noop_handler, running
-from tests.sdk.python.conftest import ManualClock
 from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_server import ConnectionBroken, FakeServer
 from tests.sdk.python.real_server import PROJECT, Account, Server
+from tests.support.clock import FakeClock
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("handlers_count_as_fast")
@@ -54,7 +54,7 @@ def test_only_the_claim_with_the_ack_waits(make_fetcher: MakeFetcher, inbox: Fak
     "cause", ["until_empty", "short lease", "release", "other lease", "outage", "old position"]
 )
 def test_claim_does_not_wait(
-    make_fetcher: MakeFetcher, inbox: FakeInbox, clock: ManualClock, cause: str
+    make_fetcher: MakeFetcher, inbox: FakeInbox, clock: FakeClock, cause: str
 ) -> None:
     fetcher = make_fetcher(
         until_empty=cause == "until_empty", lease_seconds=5 if cause == "short lease" else 60

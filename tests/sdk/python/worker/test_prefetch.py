@@ -6,7 +6,7 @@ import subprocess
 import sys
 from contextvars import ContextVar
 from pathlib import Path
-from threading import Barrier, Condition, Event
+from threading import Barrier, Event
 from typing import Any
 
 import anyio
@@ -23,23 +23,12 @@ from tests.sdk.python.fake_inbox import FakeInbox
 from tests.sdk.python.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.python.fake_server import ConnectionBroken, FakeServer
 from tests.sdk.python.real_server import PROJECT, Server
+from tests.support.clock import FakeClock
 from tests.support.waiting import wait_until
 
 
-class StoppedClock:
-    """A clock that only the test advances. Waits end early, so that the worker notices."""
-
-    now = 0.0
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def wait(self, condition: Condition, seconds: float | None) -> None:
-        condition.wait(None if seconds is None else min(seconds, 0.01))
-
-
 def make_timed_agent(
-    server: FakeServer, handler: Any, path: Path, clock: StoppedClock, **options: Any
+    server: FakeServer, handler: Any, path: Path, clock: FakeClock, **options: Any
 ) -> Agent:
     client = Client(server.url, AGENT, SECRET, _monotonic=clock.monotonic)
     return Agent(client, handler, state_dir=path, _clock=clock, **options)
@@ -94,7 +83,7 @@ def test_acks_travel_with_the_next_claim(server: FakeServer, tmp_path: Path) -> 
     inbox, seen = server.inbox, []
     ids = publish(inbox, 15)
     agent = make_timed_agent(
-        server, lambda d: seen.append(d.event.event_id), tmp_path, StoppedClock(), stream=False
+        server, lambda d: seen.append(d.event.event_id), tmp_path, FakeClock(0), stream=False
     )
     assert agent.run(until_empty=True).acked == 15
     assert seen == ids
@@ -108,7 +97,7 @@ def test_acks_travel_with_the_next_claim(server: FakeServer, tmp_path: Path) -> 
 def test_blocked_handler_holds_no_other_event(
     server: FakeServer, tmp_path: Path, cause: str
 ) -> None:
-    inbox, clock, blocked, proceed = server.inbox, StoppedClock(), Event(), Event()
+    inbox, clock, blocked, proceed = server.inbox, FakeClock(0), Event(), Event()
     ids = publish(inbox, 7)  # The third claim gets the last four.
 
     def handle(delivery: Delivery) -> None:
@@ -133,7 +122,7 @@ def test_blocked_handler_holds_no_other_event(
 
 
 def test_waiting_events_do_not_start_after_a_suspend(server: FakeServer, tmp_path: Path) -> None:
-    clock, generations = StoppedClock(), {}
+    clock, generations = FakeClock(0), {}
     ids = publish(server.inbox, 3)
 
     def handle(delivery: Delivery) -> None:
@@ -148,7 +137,7 @@ def test_waiting_events_do_not_start_after_a_suspend(server: FakeServer, tmp_pat
 def test_claim_that_is_read_after_its_lease_starts_no_handler(
     server: FakeServer, tmp_path: Path
 ) -> None:
-    clock, is_live = StoppedClock(), []
+    clock, is_live = FakeClock(0), []
     server.inbox.publish()
 
     def suspend(_method: str, path: str, _reply: Reply) -> None:
