@@ -26,17 +26,15 @@ OPPOSITE = {
 }
 
 
-def mutants(
-    function: Callable[..., Any], *, boundaries: bool = False
-) -> Iterator[tuple[str, Callable[..., Any]]]:
+def mutants(function: Callable[..., Any]) -> Iterator[tuple[str, Callable[..., Any]]]:
     """Yield `(description, mutant)` pairs, changing one condition at a time.
 
     A mutation makes an `if` always false, removes an operand of `and` or `or`, or inverts a
-    comparison. With `boundaries`, it also swaps strict and non-strict comparisons.
+    comparison. It also swaps strict and non-strict comparisons.
     """
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
     for number, node in enumerate(ast.walk(tree)):
-        for label, change in _changes(node, boundaries=boundaries):
+        for label, change in _changes(node):
             mutated = copy.deepcopy(tree)
             target = next(n for i, n in enumerate(ast.walk(mutated)) if i == number)
             description = f"{function.__name__}:{getattr(node, 'lineno', 0)} {label}"
@@ -44,7 +42,7 @@ def mutants(
             yield description, _compile(function, mutated)
 
 
-def _changes(node: ast.AST, *, boundaries: bool) -> Iterator[tuple[str, Callable[[Any], None]]]:
+def _changes(node: ast.AST) -> Iterator[tuple[str, Callable[[Any], None]]]:
     if isinstance(node, (ast.If, ast.IfExp)):
         yield f"never `{ast.unparse(node.test)}`", _never
     if isinstance(node, ast.BoolOp):
@@ -52,7 +50,7 @@ def _changes(node: ast.AST, *, boundaries: bool) -> Iterator[tuple[str, Callable
             yield f"without `{ast.unparse(value)}`", lambda n, i=i: _remove_operand(n, i)
     if isinstance(node, ast.Compare) and type(node.ops[0]) in OPPOSITE:
         yield f"turned `{ast.unparse(node)}`", lambda n: _replace_member(n, OPPOSITE)
-        if boundaries and type(node.ops[0]) in BOUNDARY:
+        if type(node.ops[0]) in BOUNDARY:
             yield f"just off `{ast.unparse(node)}`", lambda n: _replace_member(n, BOUNDARY)
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from restante.lifecycle import check_fence, effective_state
+from tests.restante.fence_cases import CASES, NOW
 from tests.restante.mutants import in_place_of, mutants
-from tests.restante.test_lifecycle_fence import CASES, NOW
 
 
 def is_detected(variant: object) -> bool:
@@ -18,15 +18,14 @@ def is_detected(variant: object) -> bool:
 
 
 def test_every_fence_mutant_is_detected() -> None:
-    variants = list(mutants(check_fence, boundaries=True))
+    variants = list(mutants(check_fence))
     assert len(variants) >= 15
     assert not {description for description, variant in variants if not is_detected(variant)}
 
 
 def test_every_mutant_of_the_lease_expiry_is_detected() -> None:
     variants = {
-        description.partition(" ")[2]: variant
-        for description, variant in mutants(effective_state, boundaries=True)
+        description.partition(" ")[2]: variant for description, variant in mutants(effective_state)
     }
     for mutation in (
         "never `state is State.CLAIMED`",

@@ -1,4 +1,4 @@
-"""The guards of asking, for the mutation tests. tests/blueprints/agents/test_ask.py has the rest."""
+"""Test the guards of asking. tests/blueprints/agents/test_ask.py has the rest."""
 
 from __future__ import annotations
 
