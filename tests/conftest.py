@@ -40,6 +40,7 @@ from tests.support.processes import NO_KEYCHAIN
 from tests.support.programs.unavailable import skip_if_unavailable
 from tests.support.serving import LiveServer, RestanteCommand
 from tests.support.stopped_clock import stop_database_clock
+from tests.support.world import Caller, World, open_world, verbs
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
 # table of transactions, which is refreshed only when nobody has read it for 100 ms.
@@ -288,6 +289,14 @@ def database(backend: str, tables_on: Callable[[str], tuple[str, Engine]]) -> Te
     return TestDatabase(backend, url, engine)
 
 
+@pytest.fixture
+def sqlite_database(tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatabase:
+    """Return an empty SQLite database, for tests that do not depend on the backend."""
+    url, engine = tables_on("sqlite")
+    empty_tables(engine)
+    return TestDatabase("sqlite", url, engine)
+
+
 @pytest.fixture(scope="session")
 def migrated_on(worker_folder: Path, worker_name: str) -> Callable[[str], str]:
     """Return a function that maps a backend to the URL of an empty, migrated database."""
@@ -414,3 +423,41 @@ def tenant(database: TestDatabase) -> Tenant:
 @pytest.fixture
 def inbox(tenant: Tenant) -> AgentInbox:
     return tenant.agent()
+
+
+@pytest.fixture
+def settings() -> dict[str, object]:
+    """Return the settings that `world` changes. Test modules override this fixture."""
+    return {}
+
+
+@pytest.fixture
+def world_database_url(request: pytest.FixtureRequest) -> str:
+    """Put `world` on SQLite, or on each database if the test also uses `database`."""
+    name = "database" if "database" in request.fixturenames else "sqlite_database"
+    return str(request.getfixturevalue(name).url)
+
+
+@pytest.fixture
+def world(world_database_url: str, settings: dict[str, object]) -> Iterator[World]:
+    """Return the application in this process, with tenant acme and its projects main and other."""
+    with open_world(world_database_url, settings) as opened:
+        yield opened
+
+
+@pytest.fixture
+def alice(world: World) -> Caller:
+    """An agent of acme with every verb in main."""
+    return world.agent("acme", "alice", verbs("main"))
+
+
+@pytest.fixture
+def bob(world: World) -> Caller:
+    """A second agent with the same scopes as alice."""
+    return world.agent("acme", "bob", verbs("main"))
+
+
+@pytest.fixture
+def ci(world: World) -> Caller:
+    """A service of acme that publishes everywhere."""
+    return world.service("acme", "ci", ["tenant:events:publish"])

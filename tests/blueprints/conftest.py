@@ -1,60 +1,15 @@
-"""Fixtures that run the application in process on SQLite.
-
-Database differences are tested in tests/restante and test_api_flow.py.
-"""
+"""Fixtures for the tests of endpoints and pages."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine
 
 from tests.blueprints.support.callbacks import FakeReceiver, call_out_to
-from tests.support.databases.per_worker import empty_tables
 from tests.support.databases.statements import collect_statements
-from tests.support.world import Caller, World, open_world, verbs
-
-
-@pytest.fixture
-def settings() -> dict[str, object]:
-    """Return setting overrides. Test modules override this fixture."""
-    return {}
-
-
-@pytest.fixture
-def world(
-    request: pytest.FixtureRequest,
-    tables_on: Callable[[str], tuple[str, Engine]],
-    settings: dict[str, object],
-) -> Iterator[World]:
-    """Return the application on SQLite, or on each database if the test uses `database`."""
-    if "database" in request.fixturenames:
-        url = request.getfixturevalue("database").url
-    else:
-        url, engine = tables_on("sqlite")
-        empty_tables(engine)
-    with open_world(url, settings) as opened:
-        yield opened
-
-
-@pytest.fixture
-def alice(world: World) -> Caller:
-    """An agent of acme with every verb in main."""
-    return world.agent("acme", "alice", verbs("main"))
-
-
-@pytest.fixture
-def bob(world: World) -> Caller:
-    """A second agent with the same scopes as alice."""
-    return world.agent("acme", "bob", verbs("main"))
-
-
-@pytest.fixture
-def ci(world: World) -> Caller:
-    """A service of acme that publishes everywhere."""
-    return world.service("acme", "ci", ["tenant:events:publish"])
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture

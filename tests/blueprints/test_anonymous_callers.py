@@ -28,7 +28,7 @@ from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import SECRET, sign
 from tests.support.serving import LiveServer
 from tests.support.waiting import wait_until
-from tests.support.world import Caller, World, open_world
+from tests.support.world import Caller, World
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
 FORGED = {
@@ -40,10 +40,9 @@ LARGE = {"text": "x" * 200_000}
 
 
 @pytest.fixture
-def world(migrated_on: Callable[[str], str]) -> Iterator[World]:
-    """An application on a database that a real server can share."""
-    with open_world(migrated_on("sqlite"), {}) as opened:
-        yield opened
+def world_database_url(migrated_on: Callable[[str], str]) -> str:
+    """Use a database that a real server can share."""
+    return migrated_on("sqlite")
 
 
 @pytest.fixture

@@ -2,23 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from types import SimpleNamespace
 
 import pytest
 
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.mcp_model import Model
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world
+from tests.support.world import Caller, World
 
-pytestmark = [pytest.mark.quick, pytest.mark.all_databases]
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
+pytestmark = [pytest.mark.quick, pytest.mark.all_databases, pytest.mark.usefixtures("database")]
 
 
 PAYLOAD = '{ "type": "job", "n": 1.0, "big": 123456789012345678901234567890, "text": "\\u00e4ä" }'

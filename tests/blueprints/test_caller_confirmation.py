@@ -7,7 +7,7 @@ another node made.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -28,8 +28,10 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world
+from tests.support.world import Caller, World
+
+pytestmark = pytest.mark.usefixtures("database")
+
 
 PAST = datetime(2020, 1, 1)
 UNAUTHENTICATED = (401, "unauthenticated")
@@ -45,9 +47,8 @@ REVOCATIONS: dict[str, Callable[[Claims], Executable]] = {
 
 
 @pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {"public_url": f"https://{AUTHORITY}"}) as opened:
-        yield opened
+def settings() -> dict[str, object]:
+    return {"public_url": f"https://{AUTHORITY}"}
 
 
 def execute(world: World, statement: Executable) -> None:

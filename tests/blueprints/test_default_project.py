@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,7 +12,7 @@ from restante.accounts.projects import create_project
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.scopes import TenantScope
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world, verbs
+from tests.support.world import Caller, World, verbs
 
 ACTIONS = ("read", "claim", "publish", "memory")
 MAIN, LATER = verbs("main", *ACTIONS), verbs("later", *ACTIONS)
@@ -21,11 +20,9 @@ EVENT = {"recipients": ["worker"], "type": "t", "payload": {}}
 ONCE = {"Idempotency-Key": "once"}
 
 
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings, populate=False) as opened:
-        opened.tenant("shop", "main", "later")
-        yield opened
+@pytest.fixture(autouse=True)
+def shop(world: World, database: TestDatabase) -> None:
+    world.tenant("shop", "main", "later")
 
 
 def regrant(world: World, agent: Caller, scopes: list[str]) -> Caller:

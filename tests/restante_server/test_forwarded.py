@@ -9,10 +9,7 @@ import pytest
 from restante.audit.listing import list_entries
 from restante.auth.rate_limits import MAX_FAILURES
 from restante_server.serving.forwarded import ForwardedHeader, ForwardedMiddleware
-from tests.blueprints.conftest import world  # noqa: F401 - a pytest fixture
 from tests.support.world import World, unknown_id
-
-# ruff: noqa: F811 - fixtures are arguments
 
 PEER, V4, V6 = "10.0.0.1", "203.0.113.10", "2001:db8::1"
 

@@ -9,12 +9,13 @@ from sqlalchemy import update
 
 from restante.bulk import waiting_events
 from restante.models.accounts import Client
-from tests.blueprints.admin.test_erasure import world
 from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.support.administration import audited, faults
 from tests.support.world import Caller, World, verbs
 
-__all__ = ["world"]
+pytestmark = pytest.mark.usefixtures("database")
+
+
 PATH = "admin/events/cancel"
 
 

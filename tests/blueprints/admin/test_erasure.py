@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, LargeBinary, String, func, select
+from sqlalchemy import LargeBinary, String, func, select
 
 from blueprints.mcp.resources import PENDING_URI
 from restante.bulk.runner import BatchConflict, run_batch
@@ -28,9 +27,11 @@ from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.route_requests import ALL_TENANT, ALL_VERBS, LEAP_DAY
 from tests.support.audit import verify
 from tests.support.databases.markers import dump_tables, find_marker
-from tests.support.databases.per_worker import empty_tables
 from tests.support.jobs import make_job
-from tests.support.world import Caller, World, open_world, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
+
 
 MARKER = "m4rker"
 WHY = {"reason": "Erasure request 4711."}
@@ -94,14 +95,6 @@ OTHER_COLUMNS = {
 
 def qualify(columns: dict[str, str]) -> set[str]:
     return {f"{table}.{name}" for table, names in columns.items() for name in names.split()}
-
-
-@pytest.fixture
-def world(tables_on: Callable[[str], tuple[str, Engine]], backend: str) -> Iterator[World]:
-    url, engine = tables_on(backend)
-    empty_tables(engine)
-    with open_world(url, {}) as one:
-        yield one
 
 
 @pytest.fixture

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -28,7 +27,11 @@ from tests.support.jobs import make_job
 from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World, open_world, verbs
 
-pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("alice")]
+pytestmark = [
+    pytest.mark.quick,
+    pytest.mark.usefixtures("alice"),
+    pytest.mark.usefixtures("database"),
+]
 NEW_KEY = "a-new-secret-key-that-is-long-enough"
 INVALID_FIELDS: dict[str, list[Any]] = {
     "name": ["", " x", "a\x00", "x" * 191, None, "src_" + "0" * 32],
@@ -39,12 +42,6 @@ INVALID_FIELDS: dict[str, list[Any]] = {
     "ordering_key_pointer": ["", "repository/id", "/a~2", "/\x00", "/" + "x" * 500, 7],
     "scheme": ["nobody", None],
 }
-
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as one:
-        yield one
 
 
 def read_rows(world: World, table: Any) -> list[Any]:

@@ -4,24 +4,17 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
 
 import pytest
 
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world, verbs
+from tests.support.world import Caller, World, verbs
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings, populate=False) as opened:
-        opened.tenant("shop", "main")
-        yield opened
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture
 def agent(world: World) -> Caller:
-    return world.agent("shop", "worker", verbs("main"))
+    return world.agent("acme", "worker", verbs("main"))
 
 
 @pytest.mark.parametrize(

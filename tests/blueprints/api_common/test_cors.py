@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 from werkzeug.test import TestResponse
 
 from restante.accounts.origins import CACHE_SECONDS
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world, unknown_id, verbs
+from tests.support.world import Caller, World, unknown_id, verbs
 
 OURS, THEIRS, UNLISTED = (
     "https://app.example.com",
@@ -23,17 +21,15 @@ PREFLIGHT_HEADERS = {
 }
 
 
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    """Two tenants, each with a list of its own."""
-    with open_world(database.url, settings) as one:
-        one.tenant("rival", "main")
-        for tenant, origin in (("acme", OURS), ("rival", THEIRS)):
-            admin = one.service(tenant, "admin", ["tenant:agents:write"])
-            response = admin.call("PATCH", "admin/tenant", json={"allowed_origins": [origin]})
-            assert response.status_code == 200, response.text
-        expire_origin_cache(one)
-        yield one
+@pytest.fixture(autouse=True)
+def allowed_origins(world: World, database: TestDatabase) -> None:
+    """Give each of two tenants its own list."""
+    world.tenant("rival", "main")
+    for tenant, origin in (("acme", OURS), ("rival", THEIRS)):
+        admin = world.service(tenant, "admin", ["tenant:agents:write"])
+        response = admin.call("PATCH", "admin/tenant", json={"allowed_origins": [origin]})
+        assert response.status_code == 200, response.text
+    expire_origin_cache(world)
 
 
 @pytest.fixture

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import pytest
 from flask import Flask, Response, jsonify, request
 from flask.testing import FlaskClient
-from sqlalchemy import Engine
 from werkzeug.test import TestResponse
 
 from blueprints import oauth
@@ -25,7 +24,7 @@ from restante.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
 from tests.blueprints.oauth.login_helpers import Login, make_approver
-from tests.support.databases.per_worker import TestDatabase, empty_tables, release_engine
+from tests.support.databases.per_worker import TestDatabase, release_engine
 from tests.support.serving import SECRET_KEY
 
 ISSUER = "https://mail.example"
@@ -117,14 +116,6 @@ def make_app(database: TestDatabase) -> Flask:
         return jsonify(id=principal.public_id, scopes=sorted(map(str, principal.scopes)))
 
     return app
-
-
-@pytest.fixture
-def sqlite_database(tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatabase:
-    """Return an empty SQLite database, for tests that do not depend on the backend."""
-    url, engine = tables_on("sqlite")
-    empty_tables(engine)
-    return TestDatabase("sqlite", url, engine)
 
 
 @pytest.fixture

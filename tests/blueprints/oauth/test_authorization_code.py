@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
@@ -21,14 +20,9 @@ from restante.operations.restore import end_logins
 from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.browser_logins import McpClient, register
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world
+from tests.support.world import Caller, World
 
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as opened:
-        yield opened
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -22,19 +21,15 @@ from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.oauth.test_authorization_code import get_error, list_tools
 from tests.blueprints.support.browser_logins import REDIRECT_URI, McpClient, serve_document
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world
+from tests.support.world import Caller, World
+
+pytestmark = pytest.mark.usefixtures("database")
+
 
 KEYS_URL = "https://client.example.org/jwks.json"
 SIGNS = {"token_endpoint_auth_method": "private_key_jwt"}
 INVALID_CLIENT = (401, "invalid_client")
 DAY = 86_400
-
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as opened:
-        yield opened
 
 
 @pytest.fixture

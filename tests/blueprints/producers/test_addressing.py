@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from restante.errors import RecipientRefused
 from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world, verbs
+from tests.support.world import Caller, World, verbs
 
 ONCE = {"Idempotency-Key": "once"}
 
 
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as opened:
-        opened.tenant("shop", "main", "other")
-        opened.tenant("rival", "main")
-        yield opened
+@pytest.fixture(autouse=True)
+def tenants(world: World, database: TestDatabase) -> None:
+    world.tenant("shop", "main", "other")
+    world.tenant("rival", "main")
 
 
 @pytest.fixture

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from restante.inbox.events.json_text import MAX_DEPTH
 from tests.blueprints.support.assignments import settle
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world
+from tests.support.world import Caller, World
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
 
 JSON = "application/json"
 
 
 @pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {"payload_limit_bytes": 1024}) as one:
-        yield one
+def settings() -> dict[str, object]:
+    return {"payload_limit_bytes": 1024}
 
 
 @pytest.mark.parametrize(

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from sqlalchemy import select
 
 from restante.models.audit import AuditEntry
-from tests.support.databases.per_worker import TestDatabase
-from tests.support.world import Caller, World, open_world, verbs
+from tests.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
+
 
 EVENT = {
     "recipients": ["worker"],
@@ -21,15 +22,8 @@ EVENT = {
 
 
 @pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings, populate=False) as opened:
-        opened.tenant("shop", "main")
-        yield opened
-
-
-@pytest.fixture
 def agent(world: World) -> Caller:
-    return world.agent("shop", "worker", verbs("main"))
+    return world.agent("acme", "worker", verbs("main"))
 
 
 def put(agent: Caller, name: str = "daily", **changes: Any) -> Any:
@@ -59,7 +53,7 @@ def test_changed_declaration_updates_a_paused_schedule_without_resuming_it(agent
 def test_name_and_id_find_only_the_callers_schedule(world: World, agent: Caller) -> None:
     schedule_id = put(agent, "reports/día").json["schedule_id"]
     assert put(agent, schedule_id).json["name"] == "reports/día"
-    other = world.agent("shop", "other", verbs("main"))
+    other = world.agent("acme", "other", verbs("main"))
     assert other.get("schedules/reports/día").status_code == 404
     assert put(other, schedule_id).status_code == 404
     assert put(other, "reports/día").status_code == 201

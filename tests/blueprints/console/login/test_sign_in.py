@@ -9,16 +9,13 @@ import pytest
 from restante.members.accounts import create_member
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
-from tests.blueprints.conftest import (
-    world,  # noqa: F401 - fixtures
-)
 from tests.support.world import World
 
 pytestmark = pytest.mark.quick
 
 
 @pytest.fixture
-def link(world: World) -> str:  # noqa: F811 - the fixture
+def link(world: World) -> str:
     """The path of a one-time link."""
 
     def make(session: object) -> str:
@@ -36,7 +33,7 @@ def extract_csrf(text: str) -> dict[str, str]:
     return {"csrf": found[1]}
 
 
-def test_link_signs_in_once_and_only_by_post(world: World, link: str) -> None:  # noqa: F811 - the fixture
+def test_link_signs_in_once_and_only_by_post(world: World, link: str) -> None:
     client, base = world.app.test_client(), world.state.settings.public_url
     for _ in range(2):  # A GET does not consume the link.
         confirm = client.get(link, base_url=base)
@@ -66,7 +63,7 @@ def test_link_signs_in_once_and_only_by_post(world: World, link: str) -> None:  
 
 
 def test_404_is_html_for_browsers_and_json_for_programs(
-    world: World,  # noqa: F811 - the fixture
+    world: World,
 ) -> None:
     client, base = world.app.test_client(), world.state.settings.public_url
     shown = client.get("/nowhere", base_url=base, headers={"Accept": "text/html"})

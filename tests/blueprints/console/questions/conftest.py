@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-
 import pytest
-from sqlalchemy import Engine
 
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.route_requests import ALL_TENANT
-from tests.support.databases.per_worker import empty_tables
-from tests.support.world import Caller, World, open_world, verbs
+from tests.support.databases.per_worker import TestDatabase
+from tests.support.world import Caller, World, verbs
 
 
 @pytest.fixture
-def world(tables_on: Callable[[str], tuple[str, Engine]], backend: str) -> Iterator[World]:
-    url, engine = tables_on(backend)
-    empty_tables(engine)
-    with open_world(url, {}) as opened:
-        yield opened
+def world_database_url(database: TestDatabase) -> str:
+    return database.url
 
 
 @pytest.fixture

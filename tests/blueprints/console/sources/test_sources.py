@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from restante.models.sources import Scheme
 from restante.sources.counts import REFUSAL_WINDOW
-from tests.blueprints.console.login.test_sudo_forms import reauthenticate
+from tests.blueprints.console.login.oidc.test_sudo_forms import reauthenticate
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.test_escaping import skeleton

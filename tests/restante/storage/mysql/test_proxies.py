@@ -34,9 +34,8 @@ def proxy(database: TestDatabase) -> Iterator[DatabaseProxy]:
 
 
 @pytest.fixture
-def world(proxy: DatabaseProxy) -> Iterator[World]:
-    with open_world(proxy.url, {}) as opened:
-        yield opened
+def world_database_url(proxy: DatabaseProxy) -> str:
+    return proxy.url
 
 
 @contextmanager

@@ -24,12 +24,10 @@ from restante_agent.cli.options import Connection
 from restante_agent.mcp import lease_keeper, stdio
 from restante_agent.mcp.proxy import Proxy
 from restante_agent.mcp.watchdog import Watchdog
-from tests.blueprints.conftest import alice, settings, world
 from tests.blueprints.support.mcp import CURRENT, MAX_TOOL_LIST_BYTES, VERSIONS, build_request
 from tests.support.waiting import wait_until
 from tests.support.world import Caller, World, verbs
 
-__all__ = ["alice", "settings", "world"]  # fixtures
 pytestmark = [pytest.mark.quick, pytest.mark.anyio]
 
 HOUR = 3600

@@ -1,4 +1,4 @@
-"""Provide fixtures for a fake identity provider and a browser that signs in through it."""
+"""Configure `world` with a fake identity provider, for all tests in this folder."""
 
 from __future__ import annotations
 
@@ -6,12 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.blueprints.conftest import world
 from tests.blueprints.console.support.oidc_visitor import Visitor
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
 from tests.support.world import World
-
-__all__ = ["provider", "settings", "visitor", "world"]
 
 
 @pytest.fixture

@@ -10,17 +10,9 @@ from restante.audit.listing import list_entries
 from restante.members.accounts import deactivate_member, get_member_by_email, unbind_member
 from restante.members.links import consume_link, create_link
 from restante.models.members import LinkPurpose, Member
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    settings,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import EMAIL, SUBJECT, RogueProvider
 from tests.support.world import World
-
-# ruff: noqa: F811 - fixtures are arguments
 
 
 def test_invited_member_can_sign_in_and_out(visitor: Visitor, world: World) -> None:

@@ -5,17 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restante.audit.listing import list_entries
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    settings,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import RogueProvider
 from tests.support.world import World
-
-# ruff: noqa: F811 - fixtures are arguments
 
 
 @pytest.fixture(autouse=True)

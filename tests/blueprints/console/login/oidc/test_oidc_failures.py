@@ -9,17 +9,9 @@ from typing import Any
 import pytest
 
 from restante.members import oidc_client as calls
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    settings,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import RogueProvider
 from tests.support.world import World
-
-# ruff: noqa: F811 - fixtures are arguments
 
 
 def assert_unavailable(visitor: Visitor) -> None:

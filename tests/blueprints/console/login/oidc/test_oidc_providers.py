@@ -13,7 +13,6 @@ from werkzeug.test import TestResponse
 from restante.audit.listing import list_entries
 from restante.members import oidc_quirks
 from restante_server.cli.doctor import check_identity_provider
-from tests.blueprints.console.support.oidc_fixtures import provider, visitor, world  # noqa: F401 - pytest fixtures
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import (
     CLIENT_ID,
@@ -22,8 +21,6 @@ from tests.blueprints.console.support.rogue_provider import (
     RogueProvider,
 )
 from tests.support.world import World
-
-# ruff: noqa: F811 - fixtures are arguments
 
 GROUP_ID = "0f1e2d3c-4b5a-6978-8796-a5b4c3d2e1f0"
 TRUST = {"oidc_trust_email": "on"}

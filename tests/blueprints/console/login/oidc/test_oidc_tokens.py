@@ -15,20 +15,12 @@ from joserfc.errors import SecurityWarning
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
 from restante.audit.listing import list_entries
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    settings,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import CLIENT_ID, CLIENT_SECRET, RogueProvider
 from tests.support.clock import FakeClock
 from tests.support.world import World
 
 pytestmark = pytest.mark.quick
-
-# ruff: noqa: F811 - fixtures are arguments
 
 
 @pytest.fixture(autouse=True)

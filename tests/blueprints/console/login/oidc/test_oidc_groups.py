@@ -9,11 +9,6 @@ import pytest
 from restante.audit.listing import list_entries
 from restante.members.accounts import deactivate_member, get_member_by_email
 from restante.models.members import Role
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import (
     CLIENT_ID,
@@ -22,8 +17,6 @@ from tests.blueprints.console.support.rogue_provider import (
     RogueProvider,
 )
 from tests.support.world import World
-
-# ruff: noqa: F811 - fixtures are arguments
 
 GROUPS = {
     "on-call": "acme:operator",

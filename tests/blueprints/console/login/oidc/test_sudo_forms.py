@@ -13,17 +13,9 @@ from restante.members.links import create_link
 from restante.models.members import FormDraft, LinkPurpose, Member, Role
 from restante.permissions.roles import RULES
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    settings,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.test_csrf import CONSOLE, placeholder_url, routes
 from tests.support.world import World, verbs
-
-# ruff: noqa: F811 - fixtures are arguments
 
 INVITE = "/members/invite"
 OTHER_SAVED_FORMS = {

@@ -11,17 +11,9 @@ from restante.members.accounts import create_member
 from restante.members.links import LinkRejected, consume_link, create_link
 from restante.members.sessions import begin_session
 from restante.models.members import LinkPurpose, LoginMethod, Member, Role
-from tests.blueprints.console.support.oidc_fixtures import (  # noqa: F401 - pytest fixtures
-    provider,
-    settings,
-    visitor,
-    world,
-)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
 from tests.blueprints.console.support.rogue_provider import RogueProvider
 from tests.support.world import World
-
-# ruff: noqa: F811 - fixtures are arguments
 
 AGAIN = "/sign-in/again?next=/account"
 KEPT = "/sign-in/again?next=/sign-in/again/kept/"
