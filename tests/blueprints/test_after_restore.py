@@ -10,9 +10,9 @@ from restante.models.members import Role
 from restante.operations.restore import restore_inboxes, restore_memory, restore_rooms
 from restante.reporting.stats.arrivals import count_arrivals
 from restante.storage.numbering import SKIP_SIZE
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.a2a import settle
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.events import settle
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World

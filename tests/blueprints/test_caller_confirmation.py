@@ -21,13 +21,8 @@ from restante.ids import new_id
 from restante.models.accounts import Client, GrantedScope, Tenant
 from restante.models.auth import Credential, RevokedToken, ServerKey, SigningKey
 from restante.storage.clock import database_now
-from tests.blueprints.support.signed_requests import (
-    AUTHORITY,
-    CLAIM,
-    create_signer,
-    signed,
-    status_and_slug,
-)
+from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("database")

@@ -12,8 +12,9 @@ from hypothesis import settings as hypothesis_settings
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, decode_id
 from restante.inbox import Publication, message, producer_of, publish
-from tests.blueprints.api_common.test_validation import JSON, pointers
 from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.support.events import JSON
+from tests.blueprints.support.problems import pointers
 from tests.support.json_texts import OBJECTS, VALUES
 from tests.support.world import Caller, World, open_world
 

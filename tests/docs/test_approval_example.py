@@ -12,8 +12,8 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply
-from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, change
+from tests.blueprints.support.events import settle
 from tests.docs.frameworks import run_with_frameworks
 from tests.end_to_end.browser.seeded_server import TENANT, seeded_server
 from tests.support.paths import ROOT

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from sqlalchemy import select, update
+from sqlalchemy import update
 
 from restante.bulk import jobs, runner
 from restante.coordination import assignments
@@ -16,11 +16,11 @@ from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.lifecycle import State
 from restante.models.accounts import Project
-from restante.models.coordination import Assignment, RoutingPolicy
 from restante.quarantine.amend import amend
 from restante.quarantine.redrive import LaterSettled
 from restante.storage.transaction import Database
 from tests.restante.a2a.support import A2ATasks
+from tests.restante.coordination.assignments import assign, load_assignment, remove_agent
 from tests.restante.quarantine.factories import order, work_off
 from tests.support.factories import AgentInbox, Event, Tenant, make_tenant, pass_time, set_rules
 from tests.support.groups import exchange_request, run_group
@@ -71,27 +71,6 @@ def test_claim_returns_the_report_that_its_settlement_causes(inbox: AgentInbox) 
 # The work of a removed agent ends.
 
 
-def assign(tenant: Tenant, *candidates: AgentInbox, **options: Any) -> bytes:
-    A2ATasks(candidates[0])  # This registers the followers.
-    request = assignments.AssignmentRequest(
-        project="p",
-        payload=b"{}",
-        candidates=tuple(inbox.id for inbox in candidates),
-        policy=RoutingPolicy.IN_ORDER,
-        **options,
-    )
-    return tenant.database.run(lambda s: assignments.assign(s, tenant.service, request))
-
-
-def load_assignment(tenant: Tenant) -> Any:
-    return tenant.database.run(lambda s: s.execute(select(Assignment.__table__)).one())
-
-
-def remove(inbox: AgentInbox) -> None:
-    inbox.run(inbox.removing())
-    work_off(inbox)
-
-
 def test_removal_cancels_all_but_quarantined_events_in_batches(
     inbox: AgentInbox, tenant: Tenant
 ) -> None:
@@ -123,9 +102,9 @@ def test_removal_cancels_all_but_quarantined_events_in_batches(
 def test_removal_reroutes_an_assignment_without_using_up_candidates(tenant: Tenant) -> None:
     first, second = tenant.agent(), tenant.agent()
     assign(tenant, first, second, max_candidates=1)
-    remove(first)
+    remove_agent(first)
     assert load_assignment(tenant).event_id == second.take_one().id
-    remove(second)
+    remove_agent(second)
     assert (load_assignment(tenant).state, load_assignment(tenant).failed) == ("unroutable", 0)
 
 
@@ -134,7 +113,7 @@ def test_removal_does_not_reroute_an_assignment_that_was_cancelled(tenant: Tenan
     assignment_id = assign(tenant, first, second)
     first.take_one()
     first.run(lambda s: assignments.cancel(s, tenant.service, assignment_id, "Not needed."))
-    remove(first)
+    remove_agent(first)
     assert (load_assignment(tenant).state, second.take()) == ("cancelled", [])
 
 
@@ -299,7 +278,7 @@ def test_expired_event_stays_expired_before_its_timer_runs(
     elif action == "supersede":
         inbox.publish(**fields)
     else:
-        remove(inbox)
+        remove_agent(inbox)
     inbox.run_due()
     assert (inbox.state(event_id), list_reports(producer)) == (
         State.EXPIRED,

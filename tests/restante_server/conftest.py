@@ -20,12 +20,11 @@ from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox
 
 ISSUER = "http://127.0.0.1:8000"
-HEARTBEAT_SECONDS = 30.0
 
 
 @pytest.fixture
 def streams(clock: FakeClock) -> OpenStreams:
-    return OpenStreams(Hub(), limit=100, heartbeat_seconds=HEARTBEAT_SECONDS, clock=clock)
+    return OpenStreams(Hub(), limit=100, heartbeat_seconds=30.0, clock=clock)
 
 
 @pytest.fixture

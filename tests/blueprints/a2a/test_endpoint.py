@@ -15,9 +15,10 @@ from restante.models.members import Role
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import mcp
 from tests.blueprints.support.a2a import HEADERS, A2AClient, build_message, build_request
-from tests.blueprints.support.administration import administrator, audited, change, faults, step
+from tests.blueprints.support.administration import administrator, audited, change, step
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register
 from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, unknown_id
 
 LIST_TASKS = json.dumps(build_request("ListTasks"))
@@ -43,7 +44,7 @@ def test_endpoint_exists_only_while_the_setting_is_on(
 
     admin, missing = administrator(world), (404, 404, 404)
     assert get_statuses() == missing
-    assert faults(change(admin, alice, a2a="yes")) == ["/a2a"]
+    assert pointers(change(admin, alice, a2a="yes")) == ["/a2a"]
     assert change(admin, alice, a2a=True).json["a2a"] is True
     assert admin.get(f"admin/agents/{alice.id}").json["a2a"] is True
     assert audited(world, by=admin) == [("agent.update", alice.id, "a2a true")]

@@ -23,11 +23,11 @@ from tests.blueprints.support.a2a import (
     build_message,
     get_state,
     get_text,
-    settle,
     turn_on_a2a,
 )
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.events import settle
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, open_world
 

@@ -9,3 +9,9 @@ from tests.support.world import Caller, World
 @pytest.fixture
 def admin(world: World) -> Caller:
     return administrator(world)
+
+
+@pytest.fixture
+def triager(world: World) -> Caller:
+    """A service that may read and change quarantine, and nothing else."""
+    return world.service("acme", "triager", ["tenant:quarantine:read", "tenant:quarantine:write"])

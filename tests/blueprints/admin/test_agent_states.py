@@ -6,13 +6,9 @@ import pytest
 
 from restante.ids import Prefix, encode_id
 from restante.notifications.notify import InboxSignal
-from tests.blueprints.support.administration import (
-    audited,
-    change,
-    faults,
-    step,
-)
+from tests.blueprints.support.administration import audited, change, step
 from tests.blueprints.support.asks import settle, start
+from tests.blueprints.support.problems import pointers
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, verbs
 
@@ -64,7 +60,7 @@ def test_removed_agent_cannot_be_restored_or_changed(
     ):
         assert (response.status_code, response.json["type"]) == (404, "/problems/not-found")
     assert admin.get(f"{path}/credentials").json["credentials"] == []
-    assert faults(admin.post("admin/agents", {"name": "alice"})) == ["/name"]
+    assert pointers(admin.post("admin/agents", {"name": "alice"})) == ["/name"]
     assert audited(world, by=admin) == [("agent.remove", alice.id, "alice")]
 
 

@@ -8,13 +8,8 @@ from typing import Any
 import pytest
 
 from restante.notifications.presence import write_presence
-from tests.blueprints.support.administration import (
-    administrator,
-    audited,
-    change,
-    faults,
-    step,
-)
+from tests.blueprints.support.administration import administrator, audited, change, step
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
@@ -67,7 +62,7 @@ def test_last_seen_at_is_set_after_a_request(world: World, admin: Caller, alice:
 
 
 @pytest.mark.parametrize(
-    ("body", "pointers"),
+    ("body", "expected"),
     [
         ({}, ["/name"]),
         ({"name": ""}, ["/name"]),
@@ -83,16 +78,16 @@ def test_last_seen_at_is_set_after_a_request(world: World, admin: Caller, alice:
     ],
 )
 def test_create_with_invalid_fields_returns_422(
-    world: World, admin: Caller, alice: Caller, body: dict[str, Any], pointers: list[str]
+    world: World, admin: Caller, alice: Caller, body: dict[str, Any], expected: list[str]
 ) -> None:
-    assert faults(admin.post("admin/agents", body)) == pointers
+    assert pointers(admin.post("admin/agents", body)) == expected
     assert [a["name"] for a in admin.get("admin/agents").json["agents"]] == ["alice"]
     assert audited(world, by=admin) == []
 
 
 def test_create_rejects_an_idempotency_key(admin: Caller) -> None:
     response = admin.post("admin/agents", {"name": "b"}, headers={"Idempotency-Key": "k"})
-    assert faults(response) == ["Idempotency-Key"]
+    assert pointers(response) == ["Idempotency-Key"]
     assert admin.get("admin/agents").json["agents"] == []
 
 
@@ -189,6 +184,6 @@ def test_update_with_invalid_fields_returns_422(
     world: World, admin: Caller, alice: Caller, body: dict[str, Any], pointer: str
 ) -> None:
     before = admin.get(f"admin/agents/{alice.id}").json
-    assert faults(change(admin, alice, **body)) == [pointer]
+    assert pointers(change(admin, alice, **body)) == [pointer]
     assert admin.get(f"admin/agents/{alice.id}").json == before
     assert audited(world, by=admin) == []

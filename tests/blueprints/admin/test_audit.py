@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import administrator, faults
+from tests.blueprints.support.administration import administrator
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
@@ -92,7 +93,7 @@ def test_entries_are_filtered_by_action_target_actor_and_time(world: World, admi
     ],
 )
 def test_invalid_query_returns_422(admin: Caller, query: str, pointer: str) -> None:
-    assert faults(admin.get(f"admin/audit?{query}")) == [pointer]
+    assert pointers(admin.get(f"admin/audit?{query}")) == [pointer]
 
 
 def test_list_excludes_other_tenants(world: World, admin: Caller) -> None:

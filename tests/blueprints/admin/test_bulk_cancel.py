@@ -9,8 +9,8 @@ from sqlalchemy import update
 
 from restante.bulk import waiting_events
 from restante.models.accounts import Client
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
-from tests.blueprints.support.administration import audited, faults
+from tests.blueprints.support.administration import audited, run_bulk_jobs
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -58,12 +58,12 @@ def test_dry_run_counts_the_events_that_match_every_field(
     world.service("acme", "twin", ["tenant:events:publish"])
     rename = update(Client).filter_by(name="twin").values(name="bob")  # As in an older database.
     world.state.database.run(lambda s: s.execute(rename))
-    assert faults(admin.post(PATH, {"filter": {"producer": "bob"}, "dry_run": True})) == [
+    assert pointers(admin.post(PATH, {"filter": {"producer": "bob"}, "dry_run": True})) == [
         "/filter/producer"
     ]
     for empty in ({}, {"type": None}):
-        assert faults(admin.post(PATH, {"filter": empty, "reason": "x"})) == ["/filter"]
-    assert faults(admin.post(PATH, {"filter": {"type": "note"}})) == ["/reason"]
+        assert pointers(admin.post(PATH, {"filter": empty, "reason": "x"})) == ["/filter"]
+    assert pointers(admin.post(PATH, {"filter": {"type": "note"}})) == ["/reason"]
 
 
 def test_job_cancels_only_events_that_existed_and_are_still_waiting(

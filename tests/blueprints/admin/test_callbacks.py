@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.egress.errors import FailureCause
-from tests.blueprints.support.administration import administrator, audited, faults
+from tests.blueprints.support.administration import administrator, audited
 from tests.blueprints.support.callbacks import (
     FakeReceiver,
     decided,
@@ -15,6 +15,7 @@ from tests.blueprints.support.callbacks import (
     registered,
     right,
 )
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick
@@ -42,7 +43,7 @@ def test_callback_shows_challenge_details_without_the_address(
     }
     assert "93.184" not in str(reported)
     assert admin.get("admin/callbacks?status=active").json["callbacks"] == []
-    assert faults(admin.get("admin/callbacks?status=removed")) == ["status"]
+    assert pointers(admin.get("admin/callbacks?status=removed")) == ["status"]
 
 
 def test_approve_suspend_resume_and_reject_change_the_status(
@@ -74,7 +75,7 @@ def test_reason_allows_newlines_but_no_control_characters(
 ) -> None:
     path = f"admin/callbacks/{registered(callback_agent)}"
     for reason in ("a\0b", "a\x1bb", "a\x80b", " "):
-        assert faults(admin.post(f"{path}/approve", {"reason": reason})) == ["/reason"]
+        assert pointers(admin.post(f"{path}/approve", {"reason": reason})) == ["/reason"]
     assert admin.get(path).json["status"] == "pending_approval"
     assert admin.post(f"{path}/approve", {"reason": "one\r\n\ttwo"}).json["status"] == "active"
 
@@ -86,8 +87,8 @@ def test_approval_requires_a_passed_challenge(
     callback_id = register(callback_agent).json["callback_id"]
     assert problem(decided(admin, callback_id, "approve")) == (409, "callback-conflict")
     without = admin.post(f"admin/callbacks/{callback_id}/reject", {})
-    assert faults(without) == ["/reason"]
-    assert faults(admin.post(f"admin/callbacks/{callback_id}/reject", {"reason": " "})) == [
+    assert pointers(without) == ["/reason"]
+    assert pointers(admin.post(f"admin/callbacks/{callback_id}/reject", {"reason": " "})) == [
         "/reason"
     ]
     assert decided(admin, callback_id, "reject").json["status"] == "rejected"

@@ -18,7 +18,8 @@ from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, create_family
 from restante.ids import Prefix, decode_id, encode_id, new_id
 from restante.models.auth import Login
 from restante.storage.clock import database_now
-from tests.blueprints.support.administration import administrator, audited, faults
+from tests.blueprints.support.administration import administrator, audited
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -133,7 +134,7 @@ def test_public_key_can_be_registered_and_revoked(
     assert created.json["client_id"] == one.id
     assert assertion_token_status(world, one.id, key) == 200
     again = admin.post(path, {"type": "public_jwk", "public_jwk": jwk})
-    assert faults(again) == ["/public_jwk"]
+    assert pointers(again) == ["/public_jwk"]
     assert created.json["credential_id"] in again.json["errors"][0]["detail"]
     admin.call("DELETE", f"{path}/{created.json['credential_id']}")
     assert assertion_token_status(world, one.id, key) == 401
@@ -184,7 +185,7 @@ def test_idempotent_repeat_registers_one_key(
     assert again.headers["Idempotency-Replayed"] == "true"
     assert len(list_credentials(admin, path)) == 2
     refused = admin.post(path, {"type": "client_secret"}, headers={"Idempotency-Key": "k2"})
-    assert faults(refused) == ["Idempotency-Key"]
+    assert pointers(refused) == ["Idempotency-Key"]
 
 
 @pytest.mark.parametrize(
@@ -204,7 +205,7 @@ def test_invalid_credential_returns_422(
     world: World, admin: Caller, alice: Caller, body: dict[str, Any], pointer: str
 ) -> None:
     path = f"admin/agents/{alice.id}/credentials"
-    assert faults(admin.post(path, body)) == [pointer]
+    assert pointers(admin.post(path, body)) == [pointer]
     assert len(list_credentials(admin, path)) == 1
     assert audited(world, by=admin) == []
 
@@ -213,7 +214,7 @@ def test_private_key_is_rejected_and_not_echoed(world: World, admin: Caller, ali
     path = f"admin/agents/{alice.id}/credentials"
     key = OKPKey.import_key(Ed25519PrivateKey.generate()).as_dict(private=True)
     response = admin.post(path, {"type": "public_jwk", "public_jwk": key})
-    assert faults(response) == ["/public_jwk"]
+    assert pointers(response) == ["/public_jwk"]
     assert key["d"] not in response.text
     assert len(list_credentials(admin, path)) == 1
 

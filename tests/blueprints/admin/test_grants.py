@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import administrator, audited, faults
+from tests.blueprints.support.administration import administrator, audited
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
@@ -68,7 +69,7 @@ def test_empty_list_removes_all_grants(world: World, admin: Caller, alice: Calle
 def test_invalid_grant_returns_422(
     world: World, admin: Caller, alice: Caller, grants: list[Any], pointer: str
 ) -> None:
-    assert faults(replace_grants(admin, alice, *grants)) == [pointer]
+    assert pointers(replace_grants(admin, alice, *grants)) == [pointer]
     assert get_grants(admin, alice) == sorted(verbs("main"))
     assert audited(world, by=admin) == []
 
@@ -79,7 +80,7 @@ def test_other_tenants_project_looks_like_an_unknown_project(
     world.tenant("rival", "theirs")
     response = replace_grants(admin, alice, "agent:theirs:read")
     absent = replace_grants(admin, alice, "agent:absent:read")
-    assert faults(response) == faults(absent) == ["/grants/0"]
+    assert pointers(response) == pointers(absent) == ["/grants/0"]
     assert response.json["errors"][0]["detail"] == absent.json["errors"][0]["detail"].replace(
         "absent", "theirs"
     )
@@ -123,7 +124,7 @@ def test_grants_write_scope_cannot_escalate_privileges(world: World, alice: Call
     assert granter.call("PUT", path, json={"grants": []}).status_code == 404
     path = f"admin/services/{granter.id}/grants"
     assert granter.call("PUT", path, json={"grants": []}).status_code == 404
-    assert faults(replace_grants(granter, alice, "tenant:grants:write")) == ["/grants/0"]
+    assert pointers(replace_grants(granter, alice, "tenant:grants:write")) == ["/grants/0"]
     assert replace_grants(granter, alice, "agent:*:publish").status_code == 200
     # Acting as the agent needs a credential, which this caller cannot create.
     for body in ({"type": "client_secret"}, {"name": "mine", "grants": verbs("main")}):

@@ -6,7 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.blueprints.support.administration import administrator, audited, faults
+from tests.blueprints.support.administration import administrator, audited
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -47,7 +48,7 @@ def test_retry_defaults_are_stored_and_cleared(admin: Caller) -> None:
 
 def test_duplicate_slug_returns_422(world: World, admin: Caller) -> None:
     response = admin.post("admin/projects", {"slug": "main"})
-    assert faults(response) == ["/slug"]
+    assert pointers(response) == ["/slug"]
     assert "already" in response.json["errors"][0]["detail"]
     assert audited(world, by=admin) == []
     # Slugs are case-sensitive and unique per tenant.
@@ -58,7 +59,7 @@ def test_duplicate_slug_returns_422(world: World, admin: Caller) -> None:
 
 @pytest.mark.parametrize("slug", ["", "a b", "é", "a/b", "*", "x" * 65, "a\n", 7, None])
 def test_invalid_slug_returns_422(admin: Caller, slug: object) -> None:
-    assert faults(admin.post("admin/projects", {"slug": slug})) == ["/slug"]
+    assert pointers(admin.post("admin/projects", {"slug": slug})) == ["/slug"]
     assert slugs(admin) == ["main", "other"]
 
 
@@ -159,7 +160,7 @@ def test_other_tenants_project_looks_like_an_unknown_project(world: World, admin
 def test_update_with_invalid_fields_returns_422(
     world: World, admin: Caller, body: dict[str, object], pointer: str
 ) -> None:
-    assert faults(admin.call("PATCH", "admin/projects/main", json=body)) == [pointer]
+    assert pointers(admin.call("PATCH", "admin/projects/main", json=body)) == [pointer]
     assert audited(world, by=admin) == []
 
 

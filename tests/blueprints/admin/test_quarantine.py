@@ -7,43 +7,13 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.assignments import assign, settle
-from tests.support.jobs import make_job
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.assignments import rejected_work
+from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.route_requests import ADMIN
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.quick
-
-ADMIN = "/api/v1/admin"
-
-
-@pytest.fixture
-def triager(world: World) -> Caller:
-    """A service that may read and change quarantine, and nothing else."""
-    return world.service("acme", "triager", ["tenant:quarantine:read", "tenant:quarantine:write"])
-
-
-def quarantine_events(agent: Caller, producer: Caller, *messages: str) -> list[str]:
-    """Publish and reject one event per message, and return the event ids."""
-    ids = [producer.publish(agent)[0]["event_id"] for _ in messages]
-    for event, message in zip(agent.claim(limit=100), messages, strict=True):
-        response = agent.post(
-            f"A/inbox/{event['event_id']}/reject",
-            {"claim_generation": event["claim_generation"], "reason": message},
-        )
-        assert response.status_code == 200, response.text
-    return ids
-
-
-def rejected_work(world: World, agent: Caller) -> str:
-    """Return the event id of an assignment that its only candidate rejected."""
-    created = assign(world.service("acme", "planner", ["tenant:events:publish"]), agent)
-    settle(agent, "reject", reason="x")
-    return str(created["event_id"])
-
-
-def run_bulk_jobs(world: World) -> None:
-    while make_job("bulk_jobs", world.state.database).run_once().get("more"):
-        pass
 
 
 def test_failures_are_grouped_counted_and_redriven(

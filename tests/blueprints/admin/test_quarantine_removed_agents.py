@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, triager
+from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.route_requests import ADMIN
 from tests.support.world import Caller, World
-
-__all__ = ["triager"]
 
 
 def test_removed_agents_events_can_be_discarded_but_not_redriven(

@@ -9,7 +9,8 @@ from werkzeug.test import TestResponse
 
 from restante.lifecycle import Status
 from restante.quarantine.republish import REMEDIES
-from tests.blueprints.support.administration import audited, faults, step
+from tests.blueprints.support.administration import audited, step
+from tests.blueprints.support.problems import pointers
 from tests.blueprints.support.resources import expire_by_retention
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -133,7 +134,7 @@ def test_republish_needs_the_scope_the_tenant_and_a_reason(
         assert republish(rival, event).status_code == 404
     reader = world.service("acme", "reader", ["tenant:quarantine:read", "tenant:events:publish"])
     assert [republish(caller, expired).status_code for caller in (reader, bob)] == [403, 403]
-    assert faults(admin.post(f"admin/events/{expired}/republish", {})) == ["/reason"]
+    assert pointers(admin.post(f"admin/events/{expired}/republish", {})) == ["/reason"]
 
 
 def test_refusal_has_a_remedy_for_every_status() -> None:

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import ALL, administrator, audited, faults
+from tests.blueprints.support.administration import ALL, administrator, audited
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -74,7 +75,7 @@ def test_created_service_can_use_its_scopes(world: World, admin: Caller) -> None
 def test_duplicate_name_returns_422(world: World, admin: Caller) -> None:
     assert create(admin).status_code == 201
     response = create(admin)
-    assert faults(response) == ["/name"]
+    assert pointers(response) == ["/name"]
     assert "already" in response.json["errors"][0]["detail"]
     assert names(admin) == ["admin", "ci"]
 
@@ -108,13 +109,13 @@ def test_concurrent_creates_with_one_name_create_one_service(world: World, admin
 def test_invalid_request_creates_nothing(
     world: World, admin: Caller, body: dict[str, Any], pointer: str
 ) -> None:
-    assert faults(admin.post("admin/services", body)) == [pointer]
+    assert pointers(admin.post("admin/services", body)) == [pointer]
     assert names(admin) == ["admin"]
     assert audited(world, by=admin) == []
 
 
 def test_create_rejects_an_idempotency_key(admin: Caller) -> None:
-    assert faults(create(admin, headers={"Idempotency-Key": "k"})) == ["Idempotency-Key"]
+    assert pointers(create(admin, headers={"Idempotency-Key": "k"})) == ["Idempotency-Key"]
     assert names(admin) == ["admin"]
 
 
@@ -203,7 +204,7 @@ def test_disable_enable_and_remove_control_access(world: World, admin: Caller) -
     assert (reported["status"], reported["scopes"]) == ("removed", [])
     assert names(admin) == ["admin"]
     assert names(admin, "?status=removed") == ["ci"]
-    assert faults(create(admin)) == ["/name"]
+    assert pointers(create(admin)) == ["/name"]
     assert [entry[0] for entry in audited(world, by=admin)] == [
         *("service.create", "grant.assign", "service.disable", "service.enable"),
         *("service.disable", "service.remove"),
@@ -243,7 +244,7 @@ def test_list_is_paginated_and_filterable_by_name(world: World, admin: Caller) -
     assert rest["next_page_token"] is None
     assert names(admin, "?name=s2") == ["s2"]
     assert names(admin, "?name=s2%20") == []
-    assert faults(admin.get("admin/services?status=gone")) == ["status"]
+    assert pointers(admin.get("admin/services?status=gone")) == ["status"]
 
 
 def test_reads_and_writes_require_their_scopes(world: World, admin: Caller) -> None:

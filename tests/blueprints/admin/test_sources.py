@@ -11,8 +11,9 @@ from restante.models.sources import Source, SourceCount, SourceSecret
 from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
 from restante.sources.secrets import MAX_OLD_SECRETS
 from restante_server.cli import doctor
-from tests.blueprints.support.administration import audited, faults
+from tests.blueprints.support.administration import audited
 from tests.blueprints.support.callbacks import problem
+from tests.blueprints.support.problems import pointers
 from tests.blueprints.support.sources import (
     ADMIN_SCOPES,
     OTHER_SECRET,
@@ -76,8 +77,8 @@ def test_list_is_paged_by_name_and_names_are_unique(world: World) -> None:
     admin, key = sender.admin, {"Idempotency-Key": "k"}
     first, retry = (admin.post("admin/sources", build_source(name="a"), headers=key) for _ in "12")
     assert (retry.status_code, retry.json) == (201, first.json)
-    assert faults(admin.post("admin/sources", build_source(name="a"))) == ["/name"]
-    assert faults(sender.call("PATCH", name="a")) == ["/name"]
+    assert pointers(admin.post("admin/sources", build_source(name="a"))) == ["/name"]
+    assert pointers(sender.call("PATCH", name="a")) == ["/name"]
     assert sender.update(name="b")["name"] == "b"
     page = admin.get("admin/sources?limit=1").json
     rest = admin.get(f"admin/sources?limit=1&page_token={page['next_page_token']}").json
@@ -124,7 +125,7 @@ def test_invalid_field_is_422_and_the_secret_is_not_echoed(world: World) -> None
                 sender.admin.post("admin/sources", body),
                 sender.call("PATCH", **{name: value}),
             ):
-                assert [pointer.split("/")[1] for pointer in faults(response)] == [name], value
+                assert [pointer.split("/")[1] for pointer in pointers(response)] == [name], value
                 assert SECRET not in response.text
                 assert "not base64!" not in response.text
     assert sender.admin.get("admin/sources").json["sources"] == [before]

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from restante.ids import Prefix, encode_id
-from tests.blueprints.support.administration import administrator, audited, faults
+from tests.blueprints.support.administration import administrator, audited
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -72,7 +73,7 @@ def test_unchanged_settings_are_not_audited(world: World, admin: Caller) -> None
 
 
 @pytest.mark.parametrize(
-    ("body", "pointers"),
+    ("body", "expected"),
     [
         ({}, [""]),
         ({"allowed_origins": None}, [""]),
@@ -93,10 +94,10 @@ def test_unchanged_settings_are_not_audited(world: World, admin: Caller) -> None
     ],
 )
 def test_invalid_update_changes_nothing(
-    world: World, admin: Caller, body: dict[str, Any], pointers: list[str]
+    world: World, admin: Caller, body: dict[str, Any], expected: list[str]
 ) -> None:
     before = admin.get("admin/tenant").json
-    assert faults(change(admin, **body)) == pointers
+    assert pointers(change(admin, **body)) == expected
     assert admin.get("admin/tenant").json == before
     assert audited(world, by=admin) == []
 

@@ -8,7 +8,8 @@ import pytest
 
 from restante.accounts.projects import load_projects
 from restante.ids import Prefix, decode_id
-from tests.blueprints.support.administration import administrator, audited, change, faults
+from tests.blueprints.support.administration import administrator, audited, change
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World
 
 
@@ -36,4 +37,4 @@ def test_raising_the_limit_notifies_the_agent_and_keeps_the_count(
 @pytest.mark.parametrize("value", [0, -1, 10**9 + 1, 1.5, True, "5"])
 def test_invalid_limit_returns_422(world: World, alice: Caller, value: Any) -> None:
     response = change(administrator(world), alice, max_claims_per_hour=value)
-    assert faults(response) == ["/max_claims_per_hour"]
+    assert pointers(response) == ["/max_claims_per_hour"]

@@ -12,7 +12,7 @@ from restante.ids import Prefix, parse_id
 from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
 from restante.inbox.state import timers
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.administration import administrator, change, faults
+from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.asks import (
     QUESTION,
     WHY,
@@ -23,6 +23,7 @@ from tests.blueprints.support.asks import (
     settle,
     start,
 )
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
@@ -296,8 +297,8 @@ def test_invalid_question_names_its_field(
     alice: Caller, bob: Caller, ci: Caller, fields: dict[str, Any], pointer: str
 ) -> None:
     event = start(ci, alice)
-    assert faults(settle(alice, "release", event, ask=build_ask(bob, **fields))) == [pointer]
-    assert faults(settle(alice, "release", event, ask=build_ask(bob), error=ERROR)) == ["/ask"]
+    assert pointers(settle(alice, "release", event, ask=build_ask(bob, **fields))) == [pointer]
+    assert pointers(settle(alice, "release", event, ask=build_ask(bob), error=ERROR)) == ["/ask"]
     assert settle(alice, "ack", event).status_code == 200
 
 

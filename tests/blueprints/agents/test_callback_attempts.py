@@ -6,32 +6,19 @@ from typing import Any
 
 import pytest
 
-from restante.auth.server_keys import ServerKeys
-from restante.callbacks.relay import Relay
-from restante.callbacks.scheduler import Capacity
-from restante.callbacks.secrets import CallbackSecrets
-from restante.models.auth import KeyPurpose
 from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered
+from tests.blueprints.support.callbacks import (
+    FakeReceiver,
+    decided,
+    http,
+    problem,
+    registered,
+    run_relay_once,
+)
 from tests.support.jobs import make_job
-from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
-
-
-def make_relay(fake_receiver: FakeReceiver) -> Relay:
-    state = fake_receiver.world.state
-    keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
-    egress = state.challenger.egress
-    return Relay(
-        state.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=fake_receiver.clock
-    )
-
-
-def run_relay_once(fake_receiver: FakeReceiver) -> int:
-    relay = make_relay(fake_receiver)
-    return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)
 
 
 def test_attempts_are_listed_newest_first_until_pruned(

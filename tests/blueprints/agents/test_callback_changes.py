@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.blueprints.support.administration import audited, faults
+from tests.blueprints.support.administration import audited
 from tests.blueprints.support.callbacks import (
     SECRET,
     FakeReceiver,
@@ -14,6 +14,7 @@ from tests.blueprints.support.callbacks import (
     registered,
     right,
 )
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, unknown_id, verbs
 
 NEW_SECRET = "another secret, also of thirty-two bytes"
@@ -53,7 +54,7 @@ def test_challenge_uses_the_newest_secret(
     keyed = callback_agent.post(
         f"{path}/secret", {"secret": SECRET}, headers={"Idempotency-Key": "k"}
     )
-    assert faults(keyed) == ["Idempotency-Key"]
+    assert pointers(keyed) == ["Idempotency-Key"]
 
 
 def test_deleted_callback_returns_404(fake_receiver: FakeReceiver, callback_agent: Caller) -> None:

@@ -13,7 +13,8 @@ from restante.egress.errors import FailureCause
 from restante.egress.policy import OwnHosts, Policy
 from restante.models.callbacks import CallbackChallenge
 from tests.blueprints.support.callbacks import SECRET, Receiver, call_out_to
-from tests.restante.egress.test_vectors import CASES, LITERALS, OTHERS, answer_of, verdicts
+from tests.restante.egress.canned import answer_of
+from tests.support.vectors.ssrf import CASES, LITERALS, OTHERS, verdicts
 from tests.support.world import Caller, World
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from restante.callbacks.secrets import compute_challenge_response
 from restante.egress.errors import FailureCause
-from tests.blueprints.support.administration import audited, faults
+from tests.blueprints.support.administration import audited
 from tests.blueprints.support.callbacks import (
     SECRET,
     URL,
@@ -24,6 +24,7 @@ from tests.blueprints.support.callbacks import (
     registered,
     right,
 )
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 
@@ -144,21 +145,21 @@ def test_forbidden_url_is_rejected_without_a_request(
 def test_invalid_callback_fields_are_reported(
     fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
-    assert faults(register(callback_agent, secret="short")) == ["/secret"]
-    assert faults(register(callback_agent, secret="whsec_" + "!" * 40)) == ["/secret"]
-    assert faults(register(callback_agent, secret="whsec_" + b64encode(bytes(23)).decode())) == [
+    assert pointers(register(callback_agent, secret="short")) == ["/secret"]
+    assert pointers(register(callback_agent, secret="whsec_" + "!" * 40)) == ["/secret"]
+    assert pointers(register(callback_agent, secret="whsec_" + b64encode(bytes(23)).decode())) == [
         "/secret"
     ]
-    assert faults(register(callback_agent, mode="push")) == ["/mode"]
-    assert faults(register(callback_agent, max_in_flight=0)) == ["/max_in_flight"]
-    assert faults(register(callback_agent, projects=[])) == ["/projects"]
-    assert faults(register(callback_agent, colour="red")) == ["/colour"]
+    assert pointers(register(callback_agent, mode="push")) == ["/mode"]
+    assert pointers(register(callback_agent, max_in_flight=0)) == ["/max_in_flight"]
+    assert pointers(register(callback_agent, projects=[])) == ["/projects"]
+    assert pointers(register(callback_agent, colour="red")) == ["/colour"]
     assert problem(register(callback_agent, projects=["other"])) == (403, "insufficient-scope")
     callback_id = registered(callback_agent)
-    assert faults(callback_agent.call("PATCH", f"A/callbacks/{callback_id}", json={})) == [""]
+    assert pointers(callback_agent.call("PATCH", f"A/callbacks/{callback_id}", json={})) == [""]
     for name in ("url", "mode", "max_in_flight"):
         nothing = callback_agent.call("PATCH", f"A/callbacks/{callback_id}", json={name: None})
-        assert faults(nothing) == [f"/{name}"]
+        assert pointers(nothing) == [f"/{name}"]
     (current,) = callback_agent.get("A/callbacks").json["callbacks"]
     assert (current["callback_id"], current["status"]) == (callback_id, "pending_approval")
     assert len(fake_receiver.receiver.requests) == 1

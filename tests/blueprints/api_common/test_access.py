@@ -10,45 +10,11 @@ from app import create_app
 from blueprints.api_common.auth import RESOURCE_METADATA_PATH, find_access
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.config import Settings
+from tests.blueprints.support.all_routes import PUBLIC_RULES
 from tests.blueprints.support.route_requests import A2A, token_rules
 from tests.support.serving import SECRET_KEY
 from tests.support.world import Caller, World, unknown_id, verbs
 
-PUBLIC = {
-    "/",
-    "/.well-known/oauth-authorization-server",
-    "/.well-known/oauth-protected-resource",
-    "/.well-known/oauth-protected-resource/a2a",
-    "/.well-known/oauth-protected-resource/mcp",
-    "/a2a/<agent_id>/",
-    "/a2a/<agent_id>/.well-known/agent-card.json",
-    "/a2a/<agent_id>/.well-known/agent.json",
-    "/api/docs",
-    "/api/v1/openapi.json",
-    "/docs",
-    "/docs/<path:name>",
-    "/docs/search",
-    "/health/live",
-    "/health/ready",
-    "/in/<source_id>",
-    "/metrics",
-    "/oauth/authorize",
-    "/oauth/device_authorization",
-    "/oauth/introspect",
-    "/oauth/jwks.json",
-    "/oauth/register",
-    "/oauth/revoke",
-    "/oauth/token",
-    "/problems",
-    "/problems/<slug>",
-    "/sign-in",
-    "/sign-in/<secret>",
-    "/sign-in/oidc",
-    "/sign-in/oidc/return",
-    "/sign-in/passkey/options",
-    "/signed-out",
-    "/static/<path:filename>",
-}
 SHARED = {
     ("POST", "/api/v1/agents/<agent_id>/events"),
     *(
@@ -77,7 +43,7 @@ def test_every_route_declares_a_scope_or_is_public(app: Flask) -> None:
     ]
     assert {
         rule for rule, access in stated if access is not None and access.public_reason
-    } == PUBLIC
+    } == PUBLIC_RULES
     # Each MCP tool checks its own scopes.
     assert [rule.rule for rule, _, access in token_rules(app) if not access.scopes] == ["/mcp"]
 

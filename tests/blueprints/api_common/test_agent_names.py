@@ -9,7 +9,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.support.assignments import settle_next
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -96,7 +96,7 @@ def test_names_are_exact_and_unknown_ones_fail_like_unknown_ids(
 def test_filters_accept_names(admin: Caller, alice: Caller, bob: Caller) -> None:
     for agent in (alice, bob):
         admin.publish(agent)
-        settle(agent, "reject", reason="no")
+        settle_next(agent, "reject", reason="no")
     for path, key in (
         ("events?recipient=", "events"),
         ("admin/quarantine?recipient_id=", "events"),

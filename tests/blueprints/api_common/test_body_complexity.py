@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.api_common.test_validation import JSON, pointers, publication
+from tests.blueprints.support.events import JSON, publication
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller
 
 

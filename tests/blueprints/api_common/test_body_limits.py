@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import io
 import re
 import tracemalloc
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from werkzeug.test import EnvironBuilder, run_wsgi_app
-from werkzeug.wrappers import Response
 
 from blueprints.api_common.endpoint import find_endpoint
 from restante.coordination import memory
@@ -18,6 +15,7 @@ from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.a2a import turn_on_a2a
 from tests.blueprints.support.route_requests import PROTOCOL_RULES, SOURCE
 from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
+from tests.blueprints.support.wsgi import send_over_wsgi
 from tests.support.world import Caller, World, verbs
 
 SMALL = 64 * 1024
@@ -63,22 +61,6 @@ def settings() -> dict[str, object]:
     return {"public_url": f"https://{AUTHORITY}"}
 
 
-def send(
-    world: World, method: str, path: str, body: bytes, *, chunked: bool, **headers: str
-) -> tuple[Response, int]:
-    """Send a request as a WSGI server would. Return the response and the number of bytes read."""
-    environ = EnvironBuilder(
-        path, f"https://{AUTHORITY}", method=method, headers=headers, data=body
-    ).get_environ()
-    stream = environ["wsgi.input"] = io.BytesIO(body)
-    environ["wsgi.input_terminated"] = True
-    if chunked:
-        del environ["CONTENT_LENGTH"]
-        environ.pop("HTTP_CONTENT_LENGTH", None)
-        environ["HTTP_TRANSFER_ENCODING"] = "chunked"
-    return Response(*run_wsgi_app(world.app, environ)), stream.tell()
-
-
 def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str]]:
     """Yield the method, rule, headers and a path of each route that accepts more than GET."""
     agent = world.agent("acme", "walker", [*verbs("main"), "agent:main:callback"])
@@ -111,12 +93,16 @@ def test_every_route_refuses_a_body_beyond_its_limit(world: World, *, chunked: b
     for method, rule, headers, path in writing_routes(world):
         seen.add((method, rule))
         limit = LARGER.get((method, rule), SMALL)
-        response, read = send(world, method, path, b"x" * (limit + 99), chunked=chunked, **headers)
+        response, read = send_over_wsgi(
+            world, method, path, b"x" * (limit + 99), chunked=chunked, **headers
+        )
         expected = 404 if rule == "/sign-in/oidc" else 413  # this server has no identity provider
         if response.status_code != expected or read > (limit + 1 if chunked else 0):
             wrong.append((method, rule, response.status_code, read))
         if limit > SMALL:
-            response, _ = send(world, method, path, b"x" * limit, chunked=chunked, **headers)
+            response, _ = send_over_wsgi(
+                world, method, path, b"x" * limit, chunked=chunked, **headers
+            )
             if response.status_code == 413:
                 wrong.append((method, rule, "refuses a body at its limit"))
     assert wrong == []
@@ -142,7 +128,9 @@ def test_signed_or_compressed_body_has_the_limit_of_its_route(alice: Caller) -> 
 
 def test_form_with_very_many_fields_is_413(world: World) -> None:
     form = {"Content-Type": FORM}
-    response, _ = send(world, "POST", "/quarantine/redrive", b"a&" * 400_000, chunked=False, **form)
+    response, _ = send_over_wsgi(
+        world, "POST", "/quarantine/redrive", b"a&" * 400_000, chunked=False, **form
+    )
     assert response.status_code == 413
 
 

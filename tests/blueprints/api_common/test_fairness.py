@@ -20,8 +20,7 @@ from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.semaphore import FairSemaphore, Owner
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
-from tests.blueprints.producers.sources.test_providers import post
-from tests.blueprints.support.sources import build_body, create_sender
+from tests.blueprints.support.sources import build_body, create_sender, post_delivery
 from tests.support.waiting import PATIENCE_SECONDS, wait_until
 from tests.support.world import Caller, World, verbs
 
@@ -223,7 +222,7 @@ def test_simultaneous_first_deliveries_to_a_locked_inbox_do_not_deadlock(
 
     def send(number: int) -> object:
         if scheme == "token":
-            return post(sender, {"number": number}, headers)
+            return post_delivery(sender, {"number": number}, headers)
         return sender.send(build_body(number)).json["outcome"]
 
     def send_while_locked(session: Session) -> list[Future[Any]]:

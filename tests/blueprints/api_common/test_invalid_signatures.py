@@ -7,13 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.signed_requests import (
-    AUTHORITY,
-    CLAIM,
-    create_signer,
-    signed,
-    status_and_slug,
-)
+from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
 from tests.support.signer import Signer
 from tests.support.world import Caller, World, unknown_id
 

@@ -9,7 +9,8 @@ import pytest
 from werkzeug.test import EnvironBuilder, run_wsgi_app
 from werkzeug.wrappers import Response
 
-from tests.blueprints.api_common.test_validation import JSON, pointers, publication
+from tests.blueprints.support.events import JSON, publication
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick

@@ -13,13 +13,8 @@ from werkzeug.test import TestResponse
 from blueprints.api_common import auth
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.storage import transaction
-from tests.blueprints.support.signed_requests import (
-    AUTHORITY,
-    CLAIM,
-    create_signer,
-    signed,
-    status_and_slug,
-)
+from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, create_signer, signed
 from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.usefixtures("database"), pytest.mark.all_databases]

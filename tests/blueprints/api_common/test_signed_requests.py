@@ -20,14 +20,8 @@ from restante.models.accounts import Tenant
 from restante.models.auth import Credential
 from restante.operations import epochs
 from restante.storage.clock import database_now
-from tests.blueprints.support.signed_requests import (
-    AUTHORITY,
-    CLAIM,
-    JSON,
-    create_signer,
-    signed,
-    status_and_slug,
-)
+from tests.blueprints.support.problems import status_and_slug
+from tests.blueprints.support.signed_requests import AUTHORITY, CLAIM, JSON, create_signer, signed
 from tests.support.signer import Signer, public_jwk
 from tests.support.world import Caller, World, unknown_id, verbs
 

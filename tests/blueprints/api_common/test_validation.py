@@ -6,22 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.administration import faults
+from tests.blueprints.support.events import JSON, publication
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller
-
-JSON = "application/json"
-
-
-def publication(alice: Caller, **overrides: Any) -> dict[str, Any]:
-    return {"recipients": [alice.id], "project": "main", "payload": {"type": "t"}, **overrides}
-
-
-def pointers(response: Any) -> list[str]:
-    assert (response.status_code, response.json["type"]) == (422, "/problems/validation-error"), (
-        response.text
-    )
-    assert all(fault["detail"] for fault in response.json["errors"])
-    return [fault["pointer"] for fault in response.json["errors"]]
 
 
 @pytest.mark.parametrize(
@@ -220,7 +207,7 @@ def test_names_and_keys_with_control_characters_are_422(alice: Caller) -> None:
         assert fault["pointer"] == f"/{member}"
         assert fault["detail"].startswith("must not contain control characters")
     untyped = {**event, "type": None, "payload": {"type": "a\x9f"}}
-    assert faults(alice.post("events", untyped)) == ["/payload/type"]
+    assert pointers(alice.post("events", untyped)) == ["/payload/type"]
     assert alice.claim() == []
 
 

@@ -18,12 +18,11 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    device,
     make_member,
-    poll_device,
     signed_in,
 )
-from tests.blueprints.console.test_csrf import placeholder_url, routes
+from tests.blueprints.console.support.logins import device, poll_device
+from tests.blueprints.support.all_routes import list_rules, placeholder_url
 from tests.support.world import World, verbs
 
 CONSOLE = "console."
@@ -43,7 +42,7 @@ def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
         for role in Role
     }
     tried = 0
-    for rule, method in routes(world, "GET", "POST"):
+    for rule, method in list_rules(world, "GET", "POST"):
         if not rule.endpoint.startswith(CONSOLE):
             continue
         access = find_access(world.app.view_functions[rule.endpoint])
@@ -260,7 +259,7 @@ def test_wu_048_failed_sign_in_is_audited(world: World) -> None:
 
 def test_wu_051_no_route_modifies_the_audit_log(world: World) -> None:
     """The export is the only audit route that accepts an unsafe method."""
-    for rule, method in routes(world, "POST", "PUT", "PATCH", "DELETE"):
+    for rule, method in list_rules(world, "POST", "PUT", "PATCH", "DELETE"):
         assert "audit" not in rule.rule or rule.rule == "/audit/export", (method, rule.rule)
     browser = signed_in(world)
     before = audit_entries(world)

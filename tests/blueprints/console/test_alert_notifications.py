@@ -16,10 +16,10 @@ from restante.models.types import not_null
 from restante.notifications.presence import write_presence
 from restante.questions.answerers import set_answerers
 from tests.blueprints.console.support.browser import make_member, signed_in
+from tests.blueprints.console.support.failures import report_outage
+from tests.blueprints.console.support.logins import add_login
+from tests.blueprints.console.support.pages import alert_titles
 from tests.blueprints.console.support.publishing import make_schedule
-from tests.blueprints.console.test_ending_logins import add_login
-from tests.blueprints.console.test_outages import report
-from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.support.jobs import make_job
@@ -42,7 +42,7 @@ def stay_awake(world: World, agent: Caller, minutes: int) -> None:
 
 def test_outages_and_logins_name_only_the_agent(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
-    report(alice)
+    report_outage(alice)
     add_login(world, bob, 84, 0)
     stay_awake(world, alice, 15)
     assert list_items(world) == [
@@ -69,7 +69,7 @@ def test_only_admins_are_asked_to_approve_a_webhook(world: World) -> None:
 
 def test_outage_from_before_a_sleep_is_not_sent(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
-    report(alice)
+    report_outage(alice)
     stay_awake(world, alice, 0)
     world.pass_time(1800)
     assert list_items(world) == []

@@ -21,10 +21,10 @@ from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import (
     check_markup,
     check_style_size,
+    parse_csp,
     transfer_size,
 )
 from tests.blueprints.console.support.questions import ask, reply
-from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.administration import change
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.route_requests import ALL_VERBS

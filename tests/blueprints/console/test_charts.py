@@ -11,8 +11,8 @@ from restante.ids import Prefix, decode_id
 from restante.notifications.presence import Activity, write_presence
 from restante.reporting.stats.drain import DrainEstimate, Trend
 from restante.reporting.stats.series import RANGES
-from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.support.events import quarantine_events
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 

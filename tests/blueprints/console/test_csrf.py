@@ -2,56 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from sqlalchemy import select
-from werkzeug.routing import Rule
 
 from blueprints.api_common.auth import find_access
 from blueprints.console.common.cookies import csrf_token
 from restante.members.links import create_link
-from restante.models import metadata
 from restante.models.members import LinkPurpose, Role
 from restante.permissions.roles import role_allows
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    device,
     make_member,
     signed_in,
 )
-from tests.end_to_end.browser.pages import build_url
+from tests.blueprints.console.support.logins import device
+from tests.blueprints.support.all_routes import CONSOLE, list_rules, placeholder_url
+from tests.blueprints.support.side_effects import dump_tables
 from tests.support.world import World, verbs
 
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
-CONSOLE = "console."
-
-
-def routes(world: World, *methods: str) -> list[tuple[Rule, str]]:
-    return [
-        (rule, method)
-        for rule in world.app.url_map.iter_rules()
-        for method in sorted((rule.methods or set()) & set(methods))
-    ]
-
-
-def placeholder_url(rule: Rule) -> str:
-    """Build a URL for the rule with IDs that do not exist."""
-    return build_url(rule, {name: f"x-{name}" for name in rule.arguments})
-
-
-def dump_tables(world: World, *left_out: str) -> dict[str, list[Any]]:
-    """Return the rows of every table except those in `left_out`."""
-    return world.state.database.run(
-        lambda s: {
-            table.name: sorted(map(repr, s.execute(select(table)).all()))
-            for table in metadata.sorted_tables
-            if table.name not in left_out
-        }
-    )
 
 
 def test_wu_001_htmx_request_needs_a_csrf_token(world: World) -> None:
@@ -122,7 +94,7 @@ def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
     """Console routes need a CSRF token. Other routes ignore cookies and need their own credentials."""
     browser = signed_in(world)
     tried = 0
-    for rule, method in routes(world, *UNSAFE):
+    for rule, method in list_rules(world, *UNSAFE):
         access = find_access(world.app.view_functions[rule.endpoint])
         before = dump_tables(
             world, "restante_audit_entry", "restante_audit_chain", "restante_failed_attempt"
@@ -175,7 +147,7 @@ def test_wu_005_get_and_head_change_nothing(world: World) -> None:
     browser = signed_in(world, role=role)
     device(world, world.agent("acme", "a", verbs("main")).id)
     before = dump_tables(world)
-    for rule, _ in routes(world, "GET"):
+    for rule, _ in list_rules(world, "GET"):
         access = find_access(world.app.view_functions[rule.endpoint])
         right = access.permission if access else None
         # Skip forbidden routes, because refusals write an audit entry.

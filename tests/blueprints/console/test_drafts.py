@@ -6,10 +6,10 @@ import pytest
 
 from restante.members.drafts import DRAFT_LIFETIME, MAX_DRAFTS, Draft, read_draft, save_draft
 from restante.members.sessions import resume_session
-from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.quarantine.test_list import read_totals
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
+from tests.blueprints.console.support.pages import read_totals
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"

@@ -2,56 +2,23 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-
 import pytest
 from sqlalchemy import update
-from sqlalchemy.orm import Session
 
 from restante.accounts.credentials import mark_revoked
-from restante.auth.oauth.refresh_tokens import create_family
-from restante.ids import Prefix, decode_id, encode_id
+from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client
-from restante.models.auth import Audience, Credential, Login
+from restante.models.auth import Audience, Credential
 from restante.models.members import Role
-from restante.models.types import not_null
 from restante.operations.restore import end_logins
 from restante.storage.clock import database_now
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.console.test_outages import list_alerts
-from tests.blueprints.console.test_overview import alert_titles
+from tests.blueprints.console.support.logins import add_login
+from tests.blueprints.console.support.pages import alert_titles, list_alerts
 from tests.support.world import Caller, World, verbs
 
 ALERT = "A login of alice ends within 7 days"
 ENDED = "A login of alice has ended"
-
-
-def add_login(
-    world: World,
-    agent: Caller,
-    age_days: int,
-    idle_days: int,
-    *,
-    audience: Audience = Audience.API,
-    host: str = "<b>laptop",
-    tenant: str = "acme",
-) -> bytes:
-    def work(session: Session) -> bytes:
-        agent_id, now = not_null(decode_id(Prefix.AGENT, agent.id)), database_now(session)
-        tenant_id = world.tenants[tenant]
-        login = Login(
-            principal_id=agent_id,
-            tenant_id=tenant_id,
-            client="client",
-            host=host,
-            audience=audience,
-        )
-        family_id = create_family(session, login, (), now=now - timedelta(days=age_days)).family_id
-        statement = update(Login).filter_by(family_id=family_id)
-        session.execute(statement.values(refreshed_at=now - timedelta(days=idle_days)))
-        return family_id
-
-    return world.state.database.run(work)
 
 
 @pytest.mark.parametrize(("audience", "idle_days"), [(Audience.API, 60), (Audience.MCP, 6)])

@@ -15,7 +15,8 @@ from restante.errors import Overloaded
 from restante.models.members import Role
 from restante.storage.transaction import Database
 from restante_server.config import Settings
-from tests.blueprints.console.support.browser import Browser, device, signed_in
+from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.logins import device
 from tests.support.serving import SECRET_KEY
 from tests.support.world import World, unknown_id, verbs
 

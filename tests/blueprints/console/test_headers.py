@@ -9,14 +9,10 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.models.members import Role
-from tests.blueprints.console.support.browser import (
-    Browser,
-    audit_entries,
-    device,
-    make_member,
-    signed_in,
-)
+from tests.blueprints.console.support.browser import Browser, audit_entries, make_member, signed_in
 from tests.blueprints.console.support.html import parse
+from tests.blueprints.console.support.html_checks import parse_csp
+from tests.blueprints.console.support.logins import device
 from tests.support.world import World, verbs
 
 HTML = {"Accept": "text/html"}
@@ -48,11 +44,6 @@ def sample_responses(world: World) -> Iterator[tuple[str, TestResponse]]:
 
 
 PUBLIC = ("/", "/api/docs", "/problems", "/problems/not-found", "/static/css/base.css")
-
-
-def parse_csp(answer: TestResponse) -> dict[str, str]:
-    text = answer.headers["Content-Security-Policy"]
-    return {rule.split()[0]: rule.partition(" ")[2] for rule in map(str.strip, text.split(";"))}
 
 
 def test_wu_018_csp_allows_only_same_origin_resources(world: World) -> None:

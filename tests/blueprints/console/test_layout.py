@@ -10,8 +10,12 @@ import pytest
 
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
-from tests.blueprints.console.test_headers import parse_csp
+from tests.blueprints.console.support.html_checks import (
+    STATIC,
+    check_markup,
+    check_style_size,
+    parse_csp,
+)
 from tests.support.world import Caller, World
 
 PAGES = (

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 from typing import Any
-from uuid import uuid4
 
 import pytest
 
 from restante.inbox.state.outages import MAX_REPORT_GAP
 from restante.models.members import Role
 from restante.reporting import alerts
-from tests.blueprints.admin.test_erasure import erase
-from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.console.test_overview import alert_titles
-from tests.blueprints.support.a2a import settle
+from tests.blueprints.console.support.browser import signed_in, visit
+from tests.blueprints.console.support.failures import OUTAGE, OUTAGE_REASON, report_outage
+from tests.blueprints.console.support.pages import alert_titles, list_alerts
 from tests.blueprints.support.assignments import assign
+from tests.blueprints.support.erasure import erase
+from tests.blueprints.support.events import settle
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 
-REASON = "<img src=x> Usage limit reached"
-OUTAGE = {"reason": REASON}
 ERROR = {"code": "boom", "message": "It broke."}
 ALERT = "alice is waiting out an outage"
 
@@ -33,20 +31,6 @@ def event(alice: Caller, bob: Caller) -> dict[str, Any]:
     return first
 
 
-def report(agent: Caller) -> None:
-    settle(agent, agent.claim(limit=1)[0], "release", outage=OUTAGE)
-
-
-def visit(world: World, path: str, tenant: str = "acme") -> Browser:
-    browser = signed_in(world, tenant=tenant, email=f"{uuid4().hex}@example.com")
-    assert browser.get(path).status_code == 200
-    return browser
-
-
-def list_alerts(world: World) -> list[str]:
-    return alert_titles(visit(world, "/overview"))
-
-
 def shows_outage(world: World, agent: Caller) -> bool:
     return bool(visit(world, f"/inboxes/{agent.id}").page.all("div", id="outage"))
 
@@ -54,14 +38,14 @@ def shows_outage(world: World, agent: Caller) -> bool:
 def test_console_shows_the_escaped_reason_and_the_sender_gets_none(
     world: World, alice: Caller, bob: Caller, event: dict[str, Any]
 ) -> None:
-    report(alice)
+    report_outage(alice)
     assignment_id = assign(bob, alice)["assignment_id"]
     world.pass_time(900)
-    report(alice)
+    report_outage(alice)
     path = f"events/{event['event_id']}"
     for url in ("/overview", f"/inboxes/{alice.id}", f"/assignments/{assignment_id}", f"/{path}"):
         page = visit(world, url).page
-        assert page.one("q").text == REASON
+        assert page.one("q").text == OUTAGE_REASON
         assert "which is offline" not in page.text
     assert "Released during an outage, without using an attempt (2 times)" in page.text
     assert "Outage" in visit(world, "/inboxes").page.one("tbody").text
@@ -132,7 +116,7 @@ def test_outage_needs_attention_from_15_minutes_until_the_reports_stop(
     settle(alice, first, "release", outage=OUTAGE)
     world.pass_time(600)
     assert list_alerts(world) == []
-    report(alice)
+    report_outage(alice)
     world.pass_time(300)
     assert list_alerts(world) == [ALERT]
     world.pass_time(3600)
@@ -140,7 +124,7 @@ def test_outage_needs_attention_from_15_minutes_until_the_reports_stop(
     world.pass_time(MAX_REPORT_GAP.total_seconds() - 3600)
     assert "alice is offline and has pending events" in list_alerts(world)
     assert not shows_outage(world, alice)
-    report(alice)
+    report_outage(alice)
     assert shows_outage(world, alice)
     assert list_alerts(world) == [], "This is a new outage."
 
@@ -154,7 +138,7 @@ def test_event_that_keeps_reporting_among_successes_needs_attention(
     for expected in ([], [], ["An event of alice keeps reporting an outage"]):
         world.pass_time(450)
         bob.publish(alice)
-        report(alice)
+        report_outage(alice)
         settle(alice, alice.claim(limit=1, probe=True)[0])
         assert list_alerts(world) == expected
     assert visit(world, "/overview").page.all("a", href=f"/events/{stuck['event_id']}")
@@ -181,7 +165,7 @@ def test_alert_covers_the_whole_tenant_and_no_other(
     monkeypatch.setattr(alerts, "MAX_INBOXES", 1)
     for _ in range(3):
         alice.publish(bob)
-    report(alice)
+    report_outage(alice)
     world.pass_time(900)
     assert list_alerts(world) == [ALERT]
     world.tenant("globex", "main")
@@ -191,7 +175,7 @@ def test_alert_covers_the_whole_tenant_and_no_other(
 @pytest.mark.usefixtures("event")
 @pytest.mark.parametrize("action", ["pause", "disable"])
 def test_paused_or_disabled_agent_has_no_outage(world: World, alice: Caller, action: str) -> None:
-    report(alice)
+    report_outage(alice)
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(f"/inboxes/{alice.id}")
     browser.send(f"/inboxes/{alice.id}/{action}")
@@ -203,7 +187,7 @@ def test_growth_during_an_outage_has_no_alert_of_its_own(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(alerts, "MIN_GROWTH", 1)
-    report(alice)
+    report_outage(alice)
     make_job("sample", world.state.database).run_once()
     world.pass_time(900)
     for _ in range(2):
@@ -218,7 +202,7 @@ def test_erasure_deletes_the_reason_and_an_empty_inbox_has_no_outage(
 ) -> None:
     admin = world.service("acme", "admin", ALL_TENANT)
     first, second = (bob.publish(alice)[0] for _ in range(2))
-    report(alice)
+    report_outage(alice)
     world.pass_time(900)
     erase(admin, second)
     assert "The reason was erased." in visit(world, f"/inboxes/{alice.id}").page.text

@@ -13,22 +13,11 @@ from restante.models.accounts import Client
 from restante.models.members import Role
 from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
 from restante.storage.clock import database_now
-from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.pages import alert_titles, figures
+from tests.blueprints.support.events import quarantine_events
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, verbs
-
-
-def alert_titles(browser: Browser) -> list[str]:
-    found = browser.page.all("ol", **{"class": "alerts"})
-    return [item.one("strong").text for item in found[0].all("li")] if found else []
-
-
-def figures(browser: Browser) -> dict[str, str]:
-    found = browser.page.one("dl", **{"class": "stats"})
-    names = found.all("dt")
-    values = [item for item in found.all("dd") if "data-stat" in item.attributes]
-    return {name.text: value.text for name, value in zip(names, values, strict=True)}
 
 
 def test_quiet_tenant_has_no_alerts(world: World) -> None:

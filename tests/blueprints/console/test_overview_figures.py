@@ -7,7 +7,7 @@ import pytest
 from restante.models.members import Role
 from restante.reporting.alerts import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.console.test_overview import alert_titles, figures
+from tests.blueprints.console.support.pages import alert_titles, figures
 from tests.support.world import Caller, World
 
 

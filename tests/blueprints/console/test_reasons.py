@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from blueprints.console.common.forms import NO_REASON
-from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.quarantine.test_list import REDRIVE
 from tests.blueprints.console.support.browser import add_colleague, audit_entries, signed_in
+from tests.blueprints.console.support.pages import REDRIVE
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.blueprints.console.support.browser import Browser, actions
 from tests.blueprints.console.support.resources import seed_resources
-from tests.blueprints.console.test_csrf import routes
+from tests.blueprints.support.all_routes import list_rules
 from tests.end_to_end.browser.pages import build_url
 from tests.support.world import World
 
@@ -39,7 +39,7 @@ def test_repeated_form_is_no_error_and_changes_nothing(world: World, admin: Brow
 def test_every_form_action_can_be_reopened(world: World, admin: Browser) -> None:
     _, ids = seed_resources(world, "acme", "anna", slug="main")
     failed = {}
-    for rule, _ in routes(world, "POST"):
+    for rule, _ in list_rules(world, "POST"):
         # A sign-in link and a request for consent expire, and their pages say so.
         if rule.endpoint.startswith("console.") and not rule.arguments & {"secret", "draft_id"}:
             admin.get(build_url(rule, ids), headers={"Accept": "text/html"})

@@ -15,13 +15,9 @@ from werkzeug.test import TestResponse
 from blueprints.mcp import tools
 from restante.errors import Overloaded
 from tests.blueprints.support.mcp import CURRENT, VERSIONS, build_request, send
+from tests.blueprints.support.problems import status_and_slug
 from tests.blueprints.support.side_effects import ChangeWatcher
-from tests.blueprints.support.signed_requests import (
-    AUTHORITY,
-    create_signer,
-    signed,
-    status_and_slug,
-)
+from tests.blueprints.support.signed_requests import AUTHORITY, create_signer, signed
 from tests.support.world import Caller, World
 
 OLDER = VERSIONS[1:]

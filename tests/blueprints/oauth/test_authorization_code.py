@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select, update
-from werkzeug.test import TestResponse
 
 from restante.audit.entries import IN_PROCESS
 from restante.auth.approved_logins import revoke_approved_logins
@@ -18,8 +17,8 @@ from restante.models.auth import AuthorizationCode
 from restante.models.members import Member, Role
 from restante.operations.restore import end_logins
 from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
-from tests.blueprints.support import mcp
-from tests.blueprints.support.browser_logins import McpClient, register
+from tests.blueprints.support.browser_logins import McpClient, list_tools, register
+from tests.blueprints.support.problems import get_oauth_error
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -28,14 +27,6 @@ pytestmark = pytest.mark.usefixtures("database")
 @pytest.fixture
 def client(world: World) -> McpClient:
     return McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world))
-
-
-def list_tools(agent: Caller, tokens: dict[str, Any]) -> int:
-    return mcp.send(replace(agent, token=tokens["access_token"]), "tools/list").status_code
-
-
-def get_error(response: TestResponse) -> tuple[int, str]:
-    return response.status_code, response.json.get("error")
 
 
 @pytest.mark.slow
@@ -52,16 +43,23 @@ def test_rejected_redemption_changes_nothing(
         {"code": f"{code}é"},
     ]
     for overrides in attempts:
-        assert get_error(client.redeem(code, **overrides)) == (400, "invalid_grant"), overrides
+        assert get_oauth_error(client.redeem(code, **overrides)) == (400, "invalid_grant"), (
+            overrides
+        )
         world.state.audit_repeats.end_window(world.state.database)
     assert actions(world).count(("token.refuse", "refused")) == len(attempts)
-    assert get_error(client.redeem(code, resource="https://a.example")) == (400, "invalid_target")
-    assert get_error(client.redeem(code, client_id=None)) == (401, "invalid_client")
+    assert get_oauth_error(client.redeem(code, resource="https://a.example")) == (
+        400,
+        "invalid_target",
+    )
+    assert get_oauth_error(client.redeem(code, client_id=None)) == (401, "invalid_client")
 
     response = client.redeem(code, resource=f"{world.state.settings.public_url}/mcp")
     assert (response.status_code, response.headers["Cache-Control"]) == (200, "no-store")
     for overrides in ({}, *attempts):
-        assert get_error(client.redeem(code, **overrides)) == (400, "invalid_grant"), overrides
+        assert get_oauth_error(client.redeem(code, **overrides)) == (400, "invalid_grant"), (
+            overrides
+        )
     assert list_tools(alice, response.json) == 200
     assert client.refresh(response.json).status_code == 200
 
@@ -85,20 +83,23 @@ def test_code_stops_working(world: World, client: McpClient, alice: Caller, caus
         run(lambda s: revoke_approved_logins(s, approver, audit=IN_PROCESS))
     else:
         run(end_logins)
-    assert get_error(client.redeem(code)) == (400, "invalid_grant")
+    assert get_oauth_error(client.redeem(code)) == (400, "invalid_grant")
 
 
 def test_refresh_keeps_the_audience_and_the_client(
     world: World, client: McpClient, alice: Caller
 ) -> None:
     first, issuer = client.log_in(alice), world.state.settings.public_url
-    assert get_error(client.refresh(first, resource=issuer)) == (400, "invalid_target")
+    assert get_oauth_error(client.refresh(first, resource=issuer)) == (400, "invalid_target")
     second = client.refresh(first, scope="offline_access agent:main:read").json
     assert second["scope"] == "agent:main:read"
     for tokens in (first, second):
         assert list_tools(alice, tokens) == 200
         assert replace(alice, token=tokens["access_token"]).get("A/inbox").status_code == 401
-    assert get_error(client.refresh(second, client_id=register(world))) == (400, "invalid_grant")
+    assert get_oauth_error(client.refresh(second, client_id=register(world))) == (
+        400,
+        "invalid_grant",
+    )
     assert list_tools(alice, second) == 401
 
 
@@ -155,5 +156,5 @@ def test_two_sessions_share_a_login_within_the_grace_period(
         world.pass_time(61)
     else:
         first = client.refresh(first).json
-    assert get_error(client.refresh(used)) == (400, "invalid_grant")
+    assert get_oauth_error(client.refresh(used)) == (400, "invalid_grant")
     assert list_tools(alice, first) == 401

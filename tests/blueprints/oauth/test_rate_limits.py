@@ -20,7 +20,8 @@ from restante.auth.rate_limits import MAX_FAILURES
 from restante.members.links import create_link
 from restante.models.members import LinkPurpose, Role
 from restante_server.config import Settings
-from tests.blueprints.console.support.browser import Browser, device, make_member, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
+from tests.blueprints.console.support.logins import device
 from tests.blueprints.oauth.forged_tokens import encode
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.serving import SECRET_KEY

@@ -16,11 +16,17 @@ from restante.auth.oauth import login_clients
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.models.auth import OAuthClient
 from restante.models.members import Role
-from tests.blueprints.console.login.test_consent import DOCUMENT, DOCUMENT_URL
 from tests.blueprints.console.support.browser import Browser, signed_in
-from tests.blueprints.console.test_headers import parse_csp
-from tests.blueprints.oauth.test_authorization_code import get_error, list_tools
-from tests.blueprints.support.browser_logins import REDIRECT_URI, McpClient, serve_document
+from tests.blueprints.console.support.html_checks import parse_csp
+from tests.blueprints.support.browser_logins import (
+    DOCUMENT,
+    DOCUMENT_URL,
+    REDIRECT_URI,
+    McpClient,
+    list_tools,
+    serve_document,
+)
+from tests.blueprints.support.problems import get_oauth_error
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -117,7 +123,10 @@ def test_invalid_registration_names_the_field_and_stores_nothing(world: World) -
         *("app://a..b/", "app://é/", "a;b://c", "app://a/" + "b" * 512, "", None, [], 7),
     )
     for uris in (None, [], REDIRECT_URI, [REDIRECT_URI] * 21, *([uri] for uri in hostile)):
-        assert get_error(register(world, redirect_uris=uris)) == (400, "invalid_redirect_uri"), uris
+        assert get_oauth_error(register(world, redirect_uris=uris)) == (
+            400,
+            "invalid_redirect_uri",
+        ), uris
     private = ECKey.generate_key().as_dict(private=True)
     invalid: dict[str, list[Any]] = {
         "client_name": [7],
@@ -128,7 +137,7 @@ def test_invalid_registration_names_the_field_and_stores_nothing(world: World) -
     for name, values in invalid.items():
         for value in values:
             response = register(world, **{name: value})
-            assert get_error(response) == (400, "invalid_client_metadata"), value
+            assert get_oauth_error(response) == (400, "invalid_client_metadata"), value
             assert name in response.json["error_description"]
     for body in (b"", b"[]", b"\xff", b"[" * 9_000):
         response = world.client.post("/oauth/register", data=body, content_type="application/json")
@@ -144,7 +153,7 @@ def test_redirect_uri_that_urllib_rewrites_is_refused(
     serve_document(world, DOCUMENT | {"redirect_uris": [uri]})
     response = McpClient(browser, DOCUMENT_URL).authorize(redirect_uri=uri, code_challenge=None)
     assert response.status_code == 400
-    assert get_error(register(world, redirect_uris=[uri])) == (400, "invalid_redirect_uri")
+    assert get_oauth_error(register(world, redirect_uris=[uri])) == (400, "invalid_redirect_uri")
 
 
 def test_secret_protects_a_login_but_grants_nothing(
@@ -159,13 +168,14 @@ def test_secret_protects_a_login_but_grants_nothing(
     for path in ("token", "introspect", "device_authorization"):
         form = {"grant_type": "client_credentials", "token": alice.token}
         assert (
-            get_error(world.client.post(f"/oauth/{path}", data=form, auth=basic)) == INVALID_CLIENT
+            get_oauth_error(world.client.post(f"/oauth/{path}", data=form, auth=basic))
+            == INVALID_CLIENT
         )
     code = client.approve(alice)
     for wrong in ({}, {"client_secret": "é"}, sign(client, OctKey.import_key(secret))):
-        assert get_error(client.redeem(code, **wrong)) == INVALID_CLIENT
+        assert get_oauth_error(client.redeem(code, **wrong)) == INVALID_CLIENT
     tokens = client.redeem(code, client_secret=secret).json
-    assert get_error(client.refresh(tokens)) == INVALID_CLIENT
+    assert get_oauth_error(client.refresh(tokens)) == INVALID_CLIENT
     form = {"grant_type": "refresh_token", "refresh_token": tokens["refresh_token"]}
     assert list_tools(alice, world.client.post("/oauth/token", data=form, auth=basic).json) == 200
     client.post("/oauth/revoke", token=tokens["refresh_token"], client_secret=secret)
@@ -184,9 +194,9 @@ def test_assertion_must_be_valid_and_new(browser: Browser, alice: Caller) -> Non
         *(sign(client, key, exp=time.time() + seconds) for seconds in (-60, DAY)),
         sign(client, key, jti=None),
     ):
-        assert get_error(client.redeem(code, **wrong)) == INVALID_CLIENT
+        assert get_oauth_error(client.redeem(code, **wrong)) == INVALID_CLIENT
     tokens = client.redeem(code, **valid).json
-    assert get_error(client.refresh(tokens, **valid)) == INVALID_CLIENT
+    assert get_oauth_error(client.refresh(tokens, **valid)) == INVALID_CLIENT
     assert client.refresh(tokens, **sign(client, key)).status_code == 200
 
 
@@ -203,7 +213,7 @@ def test_document_client_signs_with_its_published_keys(
     assert list_tools(alice, tokens) == 200
     assert client.refresh(tokens).status_code == (200 if "none" in methods else 401)
     serve_document(world, build_key_set(new))
-    assert get_error(client.refresh(tokens, **sign(client, old))) == INVALID_CLIENT
+    assert get_oauth_error(client.refresh(tokens, **sign(client, old))) == INVALID_CLIENT
     serve_document(world, b"an outage")
     assert client.refresh(tokens, **sign(client, new)).status_code == 200
 
@@ -215,9 +225,11 @@ def test_keys_are_fetched_only_for_a_grant_and_from_a_public_address(
     public = serve_document(world, build_key_set(key))
     client = connect(browser, **SIGNS, jwks_uri=KEYS_URL)
     for code in ("rstc_unknown", connect(browser).approve(alice)):
-        assert get_error(client.redeem(code, **sign(client, key))) == INVALID_CLIENT
+        assert get_oauth_error(client.redeem(code, **sign(client, key))) == INVALID_CLIENT
     private = serve_document(world, build_key_set(key), address="10.0.0.7")
-    assert get_error(client.redeem(client.approve(alice), **sign(client, key))) == INVALID_CLIENT
+    assert (
+        get_oauth_error(client.redeem(client.approve(alice), **sign(client, key))) == INVALID_CLIENT
+    )
     assert public.addresses == private.addresses == []
 
 
@@ -265,5 +277,5 @@ def test_only_an_unused_registration_expires(world: World, browser: Browser, ali
     used.authorize()
     world.pass_time(2 * DAY)
     assert unused.authorize().status_code == 400
-    assert get_error(unused.redeem("rstc_unknown")) == INVALID_CLIENT
+    assert get_oauth_error(unused.redeem("rstc_unknown")) == INVALID_CLIENT
     assert used.refresh(tokens).status_code == 200

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.support.assignments import assign, read, settle
+from tests.blueprints.support.assignments import assign, read, settle_next
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -70,7 +70,7 @@ def test_rejected_assignment_goes_to_the_next_candidate(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     created = assign(producer, one, two)
-    settle(one, "reject", reason="cannot")
+    settle_next(one, "reject", reason="cannot")
     reported = read(producer, created)
     assert (reported["state"], reported["agent_id"]) == ("assigned", two.id)
     assert reported["event_id"] != created["event_id"]
@@ -80,7 +80,7 @@ def test_rejected_assignment_goes_to_the_next_candidate(
     # The old event stays in quarantine and is marked as superseded.
     assert one.get(f"A/inbox/{created['event_id']}").json["status"] == "quarantined"
     assert one.get(f"A/inbox/{created['event_id']}").json["superseded_by"] == reported["event_id"]
-    settle(two, "ack", result={"by": "two"})
+    settle_next(two, "ack", result={"by": "two"})
     assert read(producer, created)["result"] == {"by": "two"}
 
 
@@ -88,7 +88,7 @@ def test_reaching_max_candidates_makes_it_unroutable(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     created = assign(producer, one, two, max_candidates=1)
-    settle(one, "reject", reason="cannot")
+    settle_next(one, "reject", reason="cannot")
     reported = read(producer, created)
     assert (reported["state"], reported["agent_id"], len(reported["routing"])) == (
         "unroutable",
@@ -101,7 +101,7 @@ def test_reaching_max_candidates_makes_it_unroutable(
 
 def test_rejection_by_the_last_candidate_makes_it_unroutable(one: Caller, producer: Caller) -> None:
     created = assign(producer, one)
-    settle(one, "reject", reason="cannot")
+    settle_next(one, "reject", reason="cannot")
     assert read(producer, created)["state"] == "unroutable"
 
 
@@ -153,7 +153,7 @@ def test_unread_timeout_ignores_a_previously_claimed_event(
     world: World, one: Caller, two: Caller, producer: Caller
 ) -> None:
     created = assign(producer, one, two, unread_timeout_seconds=60)
-    settle(one, "release", delay_seconds=300)
+    settle_next(one, "release", delay_seconds=300)
     world.pass_time(61)
     worker = make_job("assignments", world.state.database)
     worker.run_once()
@@ -205,7 +205,7 @@ def test_cancelling_unroutable_assignment_cancels_its_quarantined_event(
     one: Caller, producer: Caller
 ) -> None:
     created = assign(producer, one)
-    settle(one, "reject", reason="cannot")
+    settle_next(one, "reject", reason="cannot")
     path = f"assignments/{created['assignment_id']}/cancel"
     assert producer.post(path, {"reason": "by hand"}).json["state"] == "cancelled"
     assert one.get(f"A/inbox/{created['event_id']}").json["status"] == "cancelled"
@@ -267,7 +267,7 @@ def test_state_lists_open_assignments(one: Caller, producer: Caller) -> None:
         created["assignment_id"],
         created["event_id"],
     )
-    settle(one, "ack")
+    settle_next(one, "ack")
     assert one.get("A/state").json["assignments"] == []
 
 
@@ -304,9 +304,9 @@ def test_report_is_sent_once_for_the_assignment_and_not_for_each_candidate(
     alice: Caller, one: Caller, two: Caller
 ) -> None:
     created = assign(alice, one, two, report=["completed", "unroutable"])
-    settle(one, "reject", reason="no")
+    settle_next(one, "reject", reason="no")
     assert alice.claim() == []
-    settle(two, "ack", result={"n": 1})
+    settle_next(two, "ack", result={"n": 1})
     (report,) = alice.claim()
     assert report["type"] == "delivery_report"
     expected = {"status": "completed", "result": {"n": 1}, "recipient_id": two.id}

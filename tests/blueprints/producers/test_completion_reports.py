@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.inbox.events.json_text import MAX_DEPTH
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.support.assignments import settle_next
 from tests.support.world import Caller, World
 
 pytestmark = [pytest.mark.quick, pytest.mark.usefixtures("database")]
@@ -70,9 +70,9 @@ def test_every_way_to_complete_reports_to_a_full_inbox(
 
 def test_other_outcomes_and_services_get_no_report(alice: Caller, bob: Caller, ci: Caller) -> None:
     bob.publish(alice, report=["quarantined", "expired", "cancelled"])
-    settle(alice, "ack")
+    settle_next(alice, "ack")
     bob.publish(alice, report=["completed"])
-    settle(alice, "reject", reason="no")
+    settle_next(alice, "reject", reason="no")
     ci.publish(alice, report=["completed", "quarantined", "expired", "cancelled"])
-    settle(alice, "ack")
+    settle_next(alice, "ack")
     assert bob.claim() == []

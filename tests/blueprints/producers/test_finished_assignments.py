@@ -14,7 +14,7 @@ from restante.models.coordination import (
     AssignmentRouting,
     AssignmentSticky,
 )
-from tests.blueprints.support.assignments import assign, settle
+from tests.blueprints.support.assignments import assign, settle_next
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, verbs
 
@@ -52,7 +52,7 @@ def test_payload_is_dropped_when_the_assignment_ends(
 
     open_one = assign(producer, two)
     done, called_off = assign(producer, one), assign(producer, two)
-    settle(one, "ack")
+    settle_next(one, "ack")
     path = f"assignments/{called_off['assignment_id']}/cancel"
     assert producer.post(path, {"reason": "by hand"}).status_code == 200
     unroutable = assign(producer, capability="none has it")
@@ -65,7 +65,7 @@ def test_finished_assignment_is_pruned_after_event_retention(
 ) -> None:
     assign(producer, one)
     assign(producer, two)  # and this one stays open
-    settle(one, "ack")
+    settle_next(one, "ack")
     for days, kept in ((29, 2), (2, 1)):
         world.pass_time(days * 86_400)
         make_job("cleanup", world.state.database).run_once()
@@ -86,7 +86,7 @@ def test_cancel_scope_does_not_reveal_the_result(
 ) -> None:
     manager = world.service("acme", "manager", ["tenant:events:publish", "tenant:events:cancel"])
     path = f"assignments/{assign(producer, one)['assignment_id']}"
-    settle(one, "ack", result={"iban": "s3cret"})
+    settle_next(one, "ack", result={"iban": "s3cret"})
     assert producer.get(path).json["result"] == {"iban": "s3cret"}
     seen = manager.get(path).json
     assert (seen["state"], seen["result"]) == ("completed", None)

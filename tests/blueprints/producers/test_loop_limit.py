@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
-from tests.blueprints.support.administration import administrator, audited
-from tests.blueprints.support.assignments import assign, read, settle
+from tests.blueprints.support.administration import administrator, audited, run_bulk_jobs
+from tests.blueprints.support.assignments import assign, read, settle_next
 from tests.support.world import Caller, World, verbs
 
 
@@ -90,7 +89,7 @@ def test_rerouted_assignment_keeps_its_hops(
 ) -> None:
     carol = world.agent("acme", "carol", verbs("main"))
     assign(alice, bob, carol, causation_id=causes[0])
-    settle(bob, "reject", reason="no")
+    settle_next(bob, "reject", reason="no")
     assert [(e["causation_id"], e["hops"]) for e in carol.claim()] == [(causes[0], 1)]
 
 
@@ -106,7 +105,7 @@ def test_assignment_beyond_the_limit_is_unroutable_until_a_member_continues_it(
     assert response.status_code == 202, response.text
     run_bulk_jobs(world)
     assert bob.get("A/inbox").json["events"][-1]["hops"] == 0
-    settle(bob, "ack")
+    settle_next(bob, "ack")
     assert read(alice, created)["state"] == "completed"
 
 

@@ -10,7 +10,8 @@ from sqlalchemy.orm import Session
 from restante.errors import ValidationFailed
 from restante.ids import Prefix, encode_id
 from restante.inbox import message, producer_of, publish
-from tests.blueprints.api_common.test_validation import JSON, pointers
+from tests.blueprints.support.events import JSON
+from tests.blueprints.support.problems import pointers
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, unknown_id, verbs
 

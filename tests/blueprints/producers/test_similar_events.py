@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.api_common.test_validation import pointers, publication
+from tests.blueprints.support.events import publication
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller
 
 

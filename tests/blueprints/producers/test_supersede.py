@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.support.administration import faults
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -53,5 +53,5 @@ def test_publish_in_a_turn_supersedes(agent: Caller) -> None:
 @pytest.mark.parametrize("key", ["", "x" * 201, 7])
 def test_invalid_supersedes_key_returns_422(agent: Caller, key: object) -> None:
     body = {"project": "main", "type": "t", "payload": {}, "supersedes_key": key}
-    assert faults(agent.post("A/events", body)) == ["/supersedes_key"]
+    assert pointers(agent.post("A/events", body)) == ["/supersedes_key"]
     assert agent.claim() == []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.support.administration import faults
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller
 
 FORGED = {"kind": "service", "id": "svc_" + "0" * 32, "name": "root", "signed": True}
@@ -17,7 +17,7 @@ FORGED = {"kind": "service", "id": "svc_" + "0" * 32, "name": "root", "signed": 
 )
 def test_server_set_fields_in_the_body_return_422(alice: Caller, member: str) -> None:
     body = {"project": "main", "type": "t", "payload": {}, member: FORGED}
-    assert faults(alice.post("A/events", body)) == [f"/{member}"]
+    assert pointers(alice.post("A/events", body)) == [f"/{member}"]
     assert alice.claim() == []
 
 

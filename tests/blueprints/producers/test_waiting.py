@@ -16,7 +16,7 @@ from restante.ids import Prefix, decode_id
 from restante.inbox.state import retention, timers
 from restante.models.notifications import Notification
 from restante.notifications.notify import OUTCOME
-from tests.blueprints.support.assignments import assign, settle
+from tests.blueprints.support.assignments import assign, settle_next
 from tests.blueprints.support.waits import Waits, replace_waits
 from tests.support.world import Caller, World, unknown_id, verbs
 
@@ -67,18 +67,18 @@ def test_every_way_to_end_an_event_ends_the_wait(
 
     def ack_when_due(_: str) -> None:
         world.pass_time(100)
-        settle(alice, "ack")
+        settle_next(alice, "ack")
 
     def archive(_: str) -> None:
         jobs = (retention.advance_oldest_cursor, retention.archive)
         run_later(world, 31 * 86_400, alice, *jobs)
 
     ways: list[tuple[str, dict[str, Any], Callable[[str], object]]] = [
-        ("completed", {}, lambda _: settle(alice, "ack")),
+        ("completed", {}, lambda _: settle_next(alice, "ack")),
         ("completed", {}, turn),
         ("completed", {}, commit),
         ("completed", {"delay_seconds": 100}, ack_when_due),
-        ("quarantined", {}, lambda _: settle(alice, "reject", reason="no")),
+        ("quarantined", {}, lambda _: settle_next(alice, "reject", reason="no")),
         ("quarantined", {"max_attempts": 1}, lose_lease),
         ("cancelled", {}, cancel),
         ("cancelled", {"delay_seconds": 100}, cancel),
@@ -158,15 +158,15 @@ def test_assignment_wait_continues_while_the_work_is_rerouted(
     alice: Caller, bob: Caller, ci: Caller, waits: Waits
 ) -> None:
     def reject_then_ack() -> None:
-        settle(alice, "reject", reason="busy")
+        settle_next(alice, "reject", reason="busy")
         assert count_outcome_notifications(waits.world) == 0
-        settle(bob, "ack", result=[1])
+        settle_next(bob, "ack", result=[1])
 
     def start(*candidates: Caller) -> str:
         return f"assignments/{assign(ci, *candidates)['assignment_id']}"
 
     assert waits.get(ci, start(alice, bob), reject_then_ack).json["result"] == [1]
-    reject = partial(settle, alice, "reject", reason="busy")
+    reject = partial(settle_next, alice, "reject", reason="busy")
     assert waits.get(ci, start(alice), reject).json["state"] == "unroutable"
     path = start(alice)
     cancel = partial(ci.post, f"{path}/cancel", {"reason": "done"})
@@ -182,7 +182,7 @@ def test_waiting_costs_few_statements(
 
     def ack() -> None:
         with record_statements() as statements:
-            settle(alice, "ack")
+            settle_next(alice, "ack")
         by_ack.extend(statements)
 
     with record_statements() as total:

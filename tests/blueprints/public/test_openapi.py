@@ -22,7 +22,7 @@ from blueprints.api_common.parsing import read_body
 from blueprints.api_common.problem_texts import PROBLEM_TEXTS
 from blueprints.api_common.problems import PROBLEM_TYPES
 from restante_server.config import Settings
-from tests.blueprints.api_common.test_access import PUBLIC
+from tests.blueprints.support.all_routes import PUBLIC_RULES
 from tests.support.serving import SECRET_KEY
 
 PAGES = {
@@ -44,7 +44,7 @@ PAGES = {
     "/signed-out",
 }
 
-PUBLIC_PATHS = {rule.replace("<", "{").replace(">", "}") for rule in PUBLIC}
+PUBLIC_PATHS = {rule.replace("<", "{").replace(">", "}") for rule in PUBLIC_RULES}
 
 
 @pytest.fixture(scope="module")

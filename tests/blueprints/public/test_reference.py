@@ -6,7 +6,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from tests.blueprints.console.support.html import parse
-from tests.blueprints.console.test_headers import parse_csp
+from tests.blueprints.console.support.html_checks import parse_csp
 from tests.support.world import World
 
 pytestmark = pytest.mark.quick

@@ -15,6 +15,7 @@ from werkzeug.test import TestResponse
 
 from restante.ids import Prefix, decode_id
 from restante.models.accounts import Client
+from tests.blueprints.support.events import settle
 from tests.support.world import Caller, World
 
 Json = dict[str, Any]
@@ -55,15 +56,6 @@ def get_state(task: Json) -> str:
 def get_text(content: Json) -> str:
     """Return the text of a message or an artifact."""
     return " ".join(part["text"] for part in content["parts"])
-
-
-def settle(agent: Caller, event: Json, action: str = "ack", **fields: Any) -> Json:
-    """Settle a claimed event, assert success and return the response."""
-    body = {"claim_generation": event["claim_generation"], **fields}
-    response = agent.post(f"A/inbox/{event['event_id']}/{action}", body)
-    assert response.status_code == 200, response.text
-    settled: Json = response.json
-    return settled
 
 
 def answer(agent: Caller, result: Any) -> Json:

@@ -6,6 +6,7 @@ from typing import Any
 
 from restante.audit.listing import list_entries
 from tests.support.audit import verify
+from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 
 ALL = (
@@ -20,13 +21,6 @@ ALL = (
 def administrator(world: World, tenant: str = "acme", name: str = "admin", *scopes: str) -> Caller:
     """Create a service with the given scopes, or with all admin scopes by default."""
     return world.service(tenant, name, list(scopes or ALL))
-
-
-def faults(response: Any) -> list[str]:
-    """Assert a 422 response and return its error pointers."""
-    assert (response.status_code, response.json["type"]) == (422, "/problems/validation-error")
-    assert all(fault["detail"] for fault in response.json["errors"])
-    return [fault["pointer"] for fault in response.json["errors"]]
 
 
 def audited(world: World, tenant: str = "acme", *, by: Caller) -> list[tuple[str, str, str]]:
@@ -51,3 +45,8 @@ def step(admin: Caller, agent: Caller, what: str) -> Any:
     response = admin.post(f"admin/agents/{agent.id}/{what}")
     assert response.status_code == 200, response.text
     return response.json
+
+
+def run_bulk_jobs(world: World) -> None:
+    while make_job("bulk_jobs", world.state.database).run_once().get("more"):
+        pass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.world import Caller
+from tests.support.world import Caller, World
 
 
 def assign(by: Caller, *candidates: Caller, **overrides: Any) -> dict[str, Any]:
@@ -24,8 +24,15 @@ def read(by: Caller, made: dict[str, Any]) -> dict[str, Any]:
     return reported
 
 
-def settle(agent: Caller, verb: str, **overrides: Any) -> None:
+def settle_next(agent: Caller, verb: str, **overrides: Any) -> None:
     (event,) = agent.claim()
     path = f"A/inbox/{event['event_id']}/{verb}"
     response = agent.post(path, {"claim_generation": event["claim_generation"], **overrides})
     assert response.status_code == 200, response.text
+
+
+def rejected_work(world: World, agent: Caller) -> str:
+    """Return the event id of an assignment that its only candidate rejected."""
+    created = assign(world.service("acme", "planner", ["tenant:events:publish"]), agent)
+    settle_next(agent, "reject", reason="x")
+    return str(created["event_id"])

@@ -14,6 +14,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.auth.oauth.login_clients import register_client
 from restante.egress.client import Egress
 from tests.blueprints.console.support.browser import Browser
+from tests.blueprints.support import mcp
 from tests.blueprints.support.callbacks import http
 from tests.restante.egress.canned import PUBLIC, FakeDialer, FakeResolver
 from tests.support.world import Caller, World
@@ -21,6 +22,8 @@ from tests.support.world import Caller, World
 REDIRECT_URI = "https://app.example.com/callback"
 LOOPBACK_URI = "http://127.0.0.1/callback"
 VERIFIER = "v" * 43
+DOCUMENT_URL = "https://client.example.org/oauth/metadata-document-with-a-rather-long-name.json"
+DOCUMENT = {"client_id": DOCUMENT_URL, "client_name": "Helper", "redirect_uris": [REDIRECT_URI]}
 
 
 def register(world: World, name: str = "Assistant") -> str:
@@ -110,3 +113,7 @@ class McpClient:
         response = self.redeem(self.approve(agent, **overrides))
         assert response.status_code == 200, response.text
         return dict(response.json)
+
+
+def list_tools(agent: Caller, tokens: dict[str, Any]) -> int:
+    return mcp.send(replace(agent, token=tokens["access_token"]), "tools/list").status_code

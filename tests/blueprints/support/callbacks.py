@@ -8,7 +8,10 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
+from restante.auth.server_keys import ServerKeys
 from restante.callbacks.challenger import Challenger
+from restante.callbacks.relay import Relay
+from restante.callbacks.scheduler import Capacity
 from restante.callbacks.secrets import CallbackSecrets, compute_challenge_response
 from restante.egress.addresses import Address
 from restante.egress.client import Egress
@@ -16,6 +19,7 @@ from restante.egress.connection import Certificate, Connection, Deadline
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Policy
 from restante.egress.url import Target
+from restante.models.auth import KeyPurpose
 from tests.restante.egress.canned import PUBLIC, FakeResolver
 from tests.support.clock import FakeClock
 from tests.support.serving import SECRET_KEY
@@ -152,3 +156,17 @@ def decided(admin: Caller, callback_id: str, step: str) -> Any:
 def problem(response: Any) -> tuple[int, str]:
     """Return the status and problem slug of an error response."""
     return response.status_code, response.json["type"].removeprefix("/problems/")
+
+
+def make_relay(fake_receiver: FakeReceiver) -> Relay:
+    state = fake_receiver.world.state
+    keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
+    egress = state.challenger.egress
+    return Relay(
+        state.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=fake_receiver.clock
+    )
+
+
+def run_relay_once(fake_receiver: FakeReceiver) -> int:
+    relay = make_relay(fake_receiver)
+    return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)

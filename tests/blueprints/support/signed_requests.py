@@ -41,7 +41,3 @@ def signed(
         data=given["data"],
         headers={name: value for name, value in headers.items() if value},
     )
-
-
-def status_and_slug(response: Any) -> tuple[int, str]:
-    return response.status_code, response.json["type"].rpartition("/")[2]

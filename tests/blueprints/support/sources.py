@@ -5,6 +5,7 @@ from __future__ import annotations
 import hmac
 import json
 import uuid
+from base64 import b64encode
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
@@ -117,3 +118,17 @@ def create_sender(world: World, scheme: str = "github", **fields: Any) -> Sender
     created = admin.post("admin/sources", build_source(scheme=scheme, **fields))
     assert created.status_code == 201, created.text
     return Sender(world, admin, created.json["source_id"], scheme)
+
+
+def post_delivery(
+    sender: Sender, content: object, headers: dict[str, str], secret: str = SECRET
+) -> object:
+    """Fill in the headers' placeholders, and return the outcome or the error's status."""
+    body = json.dumps(content).encode()
+    digest = hmac.digest(secret.encode(), body, "sha256")
+    values = {"hex": digest.hex(), "HEX": digest.hex().upper(), "token": secret}
+    values |= {"base64": b64encode(digest).decode()}
+    values |= {"basic": b64encode(f"user:{secret}".encode()).decode()}
+    filled = {name: text.format(**values) for name, text in headers.items()}
+    response = sender.post(body, filled or sender.sign(body, secret=secret))
+    return response.json.get("outcome", response.status_code)

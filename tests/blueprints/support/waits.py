@@ -14,6 +14,7 @@ from restante.notifications.hub import Subscription
 from tests.support.world import Caller, World
 
 Step = Callable[[], object]
+WhileWaiting = Callable[[Callable[[], object]], list[float]]
 
 
 class Waits:

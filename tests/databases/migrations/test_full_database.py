@@ -31,9 +31,9 @@ from restante.storage.migrate import VERSION_TABLE
 from restante_server.app_root import MIGRATIONS
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.migrate import upgrade
-from tests.blueprints.console.questions.test_default_inbox import find_inbox, log_in
 from tests.blueprints.console.support.browser import make_member, signed_in
-from tests.blueprints.console.support.questions import ask, reply
+from tests.blueprints.console.support.logins import log_in_new_agent
+from tests.blueprints.console.support.questions import ask, find_inbox, reply
 from tests.end_to_end.browser.pages import pages_of
 from tests.support.factories import AgentInbox, Event, make_tenant
 from tests.support.world import World, open_world
@@ -139,7 +139,7 @@ def test_upgrade_keeps_all_rows_and_the_events_complete(
             assert not job.run_once().get("failed"), job.name
         database.clock_offset = timedelta()
         member = make_member(world, role=Role.TENANT_ADMIN, email="approver@example.com")
-        agent = log_in(world, member)
+        agent = log_in_new_agent(world, member)
         question_id = ask(agent, find_inbox(agent))
         reply(signed_in(world, member), question_id)
         assert agent.get(f"events/{question_id}").json["answered_by"]["email"] == member.email

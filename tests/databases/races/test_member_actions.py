@@ -16,8 +16,7 @@ from tests.databases.races.verbs import (
     member_releasing,
     scavenging,
 )
-from tests.restante.bulk.test_canary import stop_canary_job
-from tests.restante.quarantine.factories import admin_of
+from tests.restante.quarantine.factories import admin_of, stop_canary_job
 from tests.support.factories import AgentInbox
 
 pytestmark = pytest.mark.servers_only

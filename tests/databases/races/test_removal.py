@@ -11,8 +11,8 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
 from restante.storage.transaction import retry_count
 from tests.databases.races.players import Player
+from tests.restante.coordination.assignments import assign, load_assignment, remove_agent
 from tests.restante.quarantine.factories import work_off
-from tests.restante.test_combined_features import assign, load_assignment, remove
 from tests.support.factories import AgentInbox, Tenant
 
 pytestmark = pytest.mark.servers_only
@@ -23,7 +23,7 @@ def test_publish_that_checked_its_recipient_before_the_removal_is_refused(
 ) -> None:
     def publish_slowly(session: Session) -> None:
         publish(session, inbox.tenant.service, [inbox.publication()])
-        remove(inbox)
+        remove_agent(inbox)
 
     with pytest.raises(RecipientRefused):
         inbox.run(publish_slowly)
@@ -53,7 +53,7 @@ def test_assignment_skips_a_candidate_that_is_removed_while_it_is_rerouted(tenan
     def reject_slowly(session: Session) -> None:
         settle_one(session, first.agent, Reject(event.id, event.generation, "no"))
         if not retry_count(session):
-            remove(second)
+            remove_agent(second)
 
     first.run(reject_slowly)
     assert load_assignment(tenant).event_id == third.take_one().id

@@ -13,7 +13,7 @@ from restante.egress.policy import Policy, parse_allowlist
 from restante.member_notifications.channels import save_channel
 from restante.models.members import MemberChannel
 from restante.storage.engine import make_engine
-from tests.restante.member_notifications.test_notifier import Team
+from tests.restante.member_notifications.team import Team
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.programs.ntfy import run_ntfy
 from tests.support.serving import SECRET_KEY, LiveServer, scratch

@@ -23,9 +23,9 @@ from tests.end_to_end.acceptance.ssrf.program import (
     host_of,
 )
 from tests.restante.egress.canned import PUBLIC
-from tests.restante.egress.test_vectors import CASES, LITERALS, verdicts
 from tests.support.paths import ROOT
 from tests.support.programs.unavailable import Unavailable
+from tests.support.vectors.ssrf import CASES, LITERALS, verdicts
 
 UNREACHABLE = "challenge-failed unreachable"
 pytestmark = pytest.mark.timeout(300)

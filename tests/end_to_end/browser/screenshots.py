@@ -12,7 +12,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, Page
 
 from restante.models.members import Role
-from tests.blueprints.console.support.browser import device
+from tests.blueprints.console.support.logins import device
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.end_to_end.browser.pages import pages_of
 from tests.end_to_end.browser.seeded_server import TENANT, SeededServer, seeded_server

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from sqlalchemy import event, select, update
+from sqlalchemy import event, update
 from sqlalchemy.orm import Session
 
 from restante.accounts.admin import AdminCaller
@@ -30,27 +30,12 @@ from restante.audit.listing import list_entries, read_entry
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
 from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditEntry
+from tests.restante.audit.chains import BY, TENANT, add_entries, load_entries
 from tests.support.audit import verify
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import Tenant
 
 pytestmark = pytest.mark.quick
-
-TENANT = new_id()
-BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"), "192.0.2.7", "req-1")
-
-
-def add(database: TestDatabase, *reasons: str, tenant_id: bytes | None = TENANT) -> None:
-    for reason in reasons:
-        entry = NewAuditEntry(tenant_id, BY, Action.AGENT_PAUSE, "agt_1", reason=reason)
-        database.run(lambda s, e=entry: record_entry(s, e))
-
-
-def rows(database: TestDatabase, chain_id: bytes = TENANT) -> list[Any]:
-    query = select(AuditEntry.__table__).where(AuditEntry.chain_id == chain_id)
-    return database.run(
-        lambda s: s.connection().execute(query.order_by(AuditEntry.number)).mappings().all()
-    )
 
 
 def test_entry_stores_its_fields(database: TestDatabase) -> None:
@@ -82,14 +67,14 @@ def test_administrator_and_refusal_entries_name_their_actor(database: TestDataba
     database.run(lambda s: admin.record(s, Action.AGENT_PAUSE, "agt_1", reason="busy"))
     database.run(lambda s: record_refusal(s, TENANT, SERVER, Action.TOKEN_REFUSE, reason="revoked"))
     columns = ("actor_kind", "action", "target", "outcome", "reason")
-    assert [[row[name] for name in columns] for row in rows(database)] == [
+    assert [[row[name] for name in columns] for row in load_entries(database)] == [
         ["member", "agent.pause", "agt_1", "done", "busy"],
         ["server", "token.refuse", None, "refused", "revoked"],
     ]
 
 
 def test_rollback_discards_entries(database: TestDatabase) -> None:
-    add(database, "stays")
+    add_entries(database, "stays")
 
     def fail(session: Session) -> None:
         create_tenant(session, "acme", require_signatures=False, audit=BY)
@@ -97,15 +82,15 @@ def test_rollback_discards_entries(database: TestDatabase) -> None:
 
     with pytest.raises(ValidationFailed):
         database.run(fail)
-    assert [row["reason"] for row in rows(database)] == ["stays"]
+    assert [row["reason"] for row in load_entries(database)] == ["stays"]
     assert database.run(verify) is None
 
 
 @pytest.mark.all_databases
 def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
     with ThreadPoolExecutor(4) as pool:
-        list(pool.map(lambda n: add(database, f"{n} a", f"{n} b", f"{n} c"), range(4)))
-    written = rows(database)
+        list(pool.map(lambda n: add_entries(database, f"{n} a", f"{n} b", f"{n} c"), range(4)))
+    written = load_entries(database)
     assert [row["number"] for row in written] == list(range(1, 13))
     assert len({row["reason"] for row in written}) == 12
     assert [row["at"] for row in written] == sorted(row["at"] for row in written)
@@ -134,12 +119,12 @@ def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
     touched = statements[first:]
     assert all("AUDIT_" in text or "TIMESTAMP" in text or "_NOW" in text for text in touched)
     assert inbox.id
-    assert len(rows(database, tenant.id)) == 2
+    assert len(load_entries(database, tenant.id)) == 2
 
 
 def test_list_is_newest_first_paged_and_tenant_scoped(database: TestDatabase) -> None:
-    add(database, *"abcde")
-    add(database, "foreign", tenant_id=new_id())
+    add_entries(database, *"abcde")
+    add_entries(database, "foreign", tenant_id=new_id())
     first = database.run(lambda s: list_entries(s, TENANT, limit=3))
     token = first.next_token
     rest = database.run(lambda s: list_entries(s, TENANT, limit=3, token=token))
@@ -155,7 +140,7 @@ def test_list_is_newest_first_paged_and_tenant_scoped(database: TestDatabase) ->
 
 def test_list_filters_by_action_and_target(database: TestDatabase) -> None:
     database.run(lambda s: record(s, TENANT, BY, Action.AGENT_RESUME, "agt_2"))
-    add(database, "a", "b")
+    add_entries(database, "a", "b")
     for members, number in (
         ({"action": Action.AGENT_PAUSE}, 2),
         ({"target": "agt_2"}, 1),
@@ -170,7 +155,7 @@ def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
     database.run(lambda s: record(s, TENANT, other, Action.AGENT_PAUSE, "agt_2"))
     first = database.run(lambda s: list_entries(s, TENANT, limit=1)).items[0].at
     database.clock_offset += timedelta(hours=1)
-    add(database, "b")
+    add_entries(database, "b")
     second = database.run(lambda s: list_entries(s, TENANT, limit=1)).items[0].at
     for members, number in (
         ({"actor": "opr_2"}, 1),
@@ -193,7 +178,7 @@ def test_list_filters_by_actor_and_time(database: TestDatabase) -> None:
 
 
 def test_entry_is_read_with_its_chain_position(database: TestDatabase) -> None:
-    add(database, "a", "b")
+    add_entries(database, "a", "b")
     newest, oldest = database.run(lambda s: list_entries(s, TENANT, limit=2)).items
     found = database.run(lambda s: read_entry(s, TENANT, newest.public_id))
     before = database.run(lambda s: read_entry(s, TENANT, oldest.public_id))
@@ -222,7 +207,9 @@ def test_account_changes_are_audited(database: TestDatabase) -> None:
         lambda s: create_service(s, made.id, name="ci", scopes=["tenant:audit:read"], audit=BY)
     )
     agt, svc = encode_id(Prefix.AGENT, agent.id), encode_id(Prefix.SERVICE, service.id)
-    recorded = [(row["action"], row["target"], row["reason"]) for row in rows(database, made.id)]
+    recorded = [
+        (row["action"], row["target"], row["reason"]) for row in load_entries(database, made.id)
+    ]
     assert recorded == [
         ("project.create", encode_id(Prefix.PROJECT, project.id), "p1"),
         ("agent.create", agt, "bob"),
@@ -230,8 +217,8 @@ def test_account_changes_are_audited(database: TestDatabase) -> None:
         ("service.create", svc, "ci"),
         ("grant.assign", svc, "tenant:audit:read"),
     ]
-    (created,) = rows(database, PLATFORM_CHAIN_ID)
+    (created,) = load_entries(database, PLATFORM_CHAIN_ID)
     assert (created["action"], created["actor_id"]) == ("tenant.create", "opr_1")
-    everything = json.dumps([dict(row) for row in rows(database, made.id)], default=repr)
+    everything = json.dumps([dict(row) for row in load_entries(database, made.id)], default=repr)
     assert agent.client_secret not in everything
     assert service.client_secret not in everything

@@ -15,7 +15,7 @@ from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.verify import ChainBreak, VerificationProgress, begin_chain, verify_batch
 from restante.ids import Prefix, encode_id, new_id
 from restante.models.audit import AuditChain, AuditEntry
-from tests.restante.audit.test_chain import TENANT, add, rows
+from tests.restante.audit.chains import TENANT, add_entries, load_entries
 from tests.support.audit import verify
 from tests.support.databases.per_worker import TestDatabase
 
@@ -104,8 +104,8 @@ def _update(session: Session, where: int, **values: Any) -> None:
 def test_tampered_chain_is_detected(
     database: TestDatabase, spoil: Callable[[Session], None], number: int, fault: str
 ) -> None:
-    add(database, "platform", tenant_id=None)
-    add(database, *"abcde")
+    add_entries(database, "platform", tenant_id=None)
+    add_entries(database, *"abcde")
     assert database.run(verify) is None
     database.run(spoil)
     broken = database.run(verify)
@@ -123,22 +123,22 @@ def in_steps(database: TestDatabase, batch: int) -> ChainBreak | None:
 
 
 def test_entries_added_during_verification_are_not_errors(database: TestDatabase) -> None:
-    add(database, *"abcd")
+    add_entries(database, *"abcd")
     progress, steps = VerificationProgress(), 0
     while not progress.finished:
         progress = database.run(lambda s, p=progress: verify_batch(s, p, batch=2))
         steps += 1
         if steps < 4:
-            add(database, f"later {steps}")
+            add_entries(database, f"later {steps}")
     assert progress.broken is None
     assert progress.chains == 1
-    assert progress.entries == len(rows(database)) == 7
+    assert progress.entries == len(load_entries(database)) == 7
 
 
 def test_single_chain_can_be_verified(database: TestDatabase) -> None:
-    add(database, *"abc")
+    add_entries(database, *"abc")
     foreign = new_id()
-    add(database, *"de", tenant_id=foreign)
+    add_entries(database, *"de", tenant_id=foreign)
     database.run(
         lambda s: s.execute(
             update(AuditEntry)

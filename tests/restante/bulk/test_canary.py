@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import select
 
 from restante.bulk import jobs, remaining
-from restante.bulk.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
+from restante.bulk.runner import CANARY_TIMEOUT, tenants_with_due_jobs
 from restante.inbox.events.failures import Failure
 from restante.inbox.state import cancel
 from restante.lifecycle import State
@@ -19,29 +19,16 @@ from tests.restante.quarantine.factories import (
     order,
     poison,
     read,
+    run_next_check,
     start,
+    start_canary_job,
+    stop_canary_job,
     work_off,
 )
 from tests.support.factories import AgentInbox, pass_time
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("stopped_clock")
-
-
-def start_canary_job(inbox: AgentInbox, count: int = 3) -> tuple[bytes, list[bytes]]:
-    """Start a job, redrive its canary, and return the job with its events."""
-    ids = poison(inbox, count)
-    job_id = start(inbox, order(EVERYTHING, canary=True))
-    assert work_off(inbox) == 1
-    assert [inbox.state(e) for e in ids] == [State.CLAIMABLE] + [State.QUARANTINED] * (count - 1)
-    assert (read(inbox, job_id).canary_id, read(inbox, job_id).state) == (ids[0], JobState.RUNNING)
-    return job_id, ids
-
-
-def run_next_check(inbox: AgentInbox) -> None:
-    """Run the worker when its next check is due."""
-    pass_time(inbox.database, IDLE_POLL_INTERVAL.total_seconds())
-    work_off(inbox)
 
 
 def test_rest_are_redriven_after_canary_completes(inbox: AgentInbox) -> None:
@@ -104,14 +91,6 @@ def test_discard_job_has_no_canary(inbox: AgentInbox) -> None:
     start(inbox, order(EVERYTHING, BulkAction.DISCARD, canary=True))
     work_off(inbox)
     assert [inbox.state(e) for e in ids] == [State.CANCELLED] * 2
-
-
-def stop_canary_job(inbox: AgentInbox) -> tuple[bytes, list[bytes]]:
-    """Return a job of four events whose canary has failed again."""
-    job_id, ids = start_canary_job(inbox, 4)
-    inbox.reject(inbox.take_one())
-    run_next_check(inbox)
-    return job_id, ids
 
 
 def list_stopped(inbox: AgentInbox) -> list[bytes | None]:

@@ -1,8 +1,9 @@
-"""A fake resolver, clock and connections that replay responses and record calls."""
+"""A fake resolver and connections that replay responses and record calls."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from restante.egress.addresses import Address
 from restante.egress.client import Egress
@@ -87,3 +88,12 @@ def canned(
         connect=dial or FakeDialer(),
         clock=FakeClock(),
     )
+
+
+def answer_of(case: dict[str, Any]) -> bytes:
+    (response,) = case.get("responses", [{}])
+    fields = dict(response.get("headers", {}))
+    if "location" in response:
+        fields["Location"] = response["location"]
+    lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    return OK.replace(b"200 OK\r\n", f"{response.get('status', 200)} X\r\n{lines}".encode())

@@ -2,37 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from ipaddress import ip_network
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from restante.egress.errors import BlockReason, CallFailed, EgressRefused
 from restante.egress.policy import OwnHosts, Policy
-from tests.restante.egress.canned import OK, FakeDialer, FakeResolver, canned
-
-FILE = Path(__file__).resolve().parents[2] / "support" / "vectors" / "ssrf.json"
-CASES: list[dict[str, Any]] = json.loads(FILE.read_text())["cases"]
-# Restante bans IP literals, which is stricter than the vectors' own policy
-LITERALS = [case for case in CASES if case.get("policy") == "ip-literal"]
-OTHERS = [case for case in CASES if case.get("policy") != "ip-literal"]
-
-
-def verdicts(case: dict[str, Any]) -> set[str]:
-    """Return the acceptable verdicts for a case."""
-    return {case["verdict"], case.get("also_acceptable", case["verdict"])}
-
-
-def answer_of(case: dict[str, Any]) -> bytes:
-    (response,) = case.get("responses", [{}])
-    fields = dict(response.get("headers", {}))
-    if "location" in response:
-        fields["Location"] = response["location"]
-    lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-    return OK.replace(b"200 OK\r\n", f"{response.get('status', 200)} X\r\n{lines}".encode())
+from tests.restante.egress.canned import FakeDialer, FakeResolver, answer_of, canned
+from tests.support.vectors.ssrf import CASES, LITERALS, OTHERS, verdicts
 
 
 def run_case(

@@ -8,7 +8,7 @@ import pytest
 
 from restante.notifications.presence import Activity, write_presence
 from restante.storage.clock import database_now
-from tests.restante.member_notifications.test_notifier import ONE_ALERT, ONE_QUESTION, Team
+from tests.restante.member_notifications.team import ONE_ALERT, ONE_QUESTION, Team
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import pass_time
 

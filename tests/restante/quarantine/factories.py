@@ -6,11 +6,13 @@ from restante.accounts.admin import AdminCaller
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk import jobs
 from restante.bulk.jobs import BulkRequest
+from restante.bulk.runner import IDLE_POLL_INTERVAL
 from restante.inbox.events.failures import Failure
-from restante.models.bulk import BulkAction, BulkJob
+from restante.lifecycle import State
+from restante.models.bulk import BulkAction, BulkJob, JobState
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.selection import FailureFilter
-from tests.support.factories import AgentInbox, Tenant
+from tests.support.factories import AgentInbox, Tenant, pass_time
 from tests.support.jobs import make_job
 
 BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})
@@ -49,3 +51,27 @@ def work_off(inbox: AgentInbox) -> int:
     while (done := worker.run_once()).get("more"):
         did += done["events"]
     return did
+
+
+def start_canary_job(inbox: AgentInbox, count: int = 3) -> tuple[bytes, list[bytes]]:
+    """Start a job, redrive its canary, and return the job with its events."""
+    ids = poison(inbox, count)
+    job_id = start(inbox, order(EVERYTHING, canary=True))
+    assert work_off(inbox) == 1
+    assert [inbox.state(e) for e in ids] == [State.CLAIMABLE] + [State.QUARANTINED] * (count - 1)
+    assert (read(inbox, job_id).canary_id, read(inbox, job_id).state) == (ids[0], JobState.RUNNING)
+    return job_id, ids
+
+
+def run_next_check(inbox: AgentInbox) -> None:
+    """Run the worker when its next check is due."""
+    pass_time(inbox.database, IDLE_POLL_INTERVAL.total_seconds())
+    work_off(inbox)
+
+
+def stop_canary_job(inbox: AgentInbox) -> tuple[bytes, list[bytes]]:
+    """Return a job of four events whose canary has failed again."""
+    job_id, ids = start_canary_job(inbox, 4)
+    inbox.reject(inbox.take_one())
+    run_next_check(inbox)
+    return job_id, ids

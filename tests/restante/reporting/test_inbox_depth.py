@@ -12,7 +12,7 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
-from tests.restante.reporting.test_inbox_list import member
+from tests.restante.reporting.operators import operator_of
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, set_rules
 
@@ -22,7 +22,7 @@ def paged(inbox: AgentInbox, limit: int, **asked: Any) -> list[bytes]:
     token = None
     while True:
         now = {"limit": limit, "token": token, **asked}
-        page = inbox.run(lambda s, now=now: list_inboxes(s, member(inbox.tenant.id), **now))
+        page = inbox.run(lambda s, now=now: list_inboxes(s, operator_of(inbox.tenant.id), **now))
         found += [line.agent.id for line in page.items]
         if (token := page.next_token) is None:
             return found
@@ -95,7 +95,7 @@ def test_depths_are_isolated_by_tenant(
 ) -> None:
     rival = make_tenant(database).agent()
     rival.publish_many([rival.publication()] * 9)
-    who = member(rival.tenant.id)
+    who = operator_of(rival.tenant.id)
     for by in InboxSort:
         assert paged(rival, 5, sort_by=by) == [rival.id]
         assert sorted(paged(seven_inboxes[0], 5, sort_by=by)) == [item.id for item in seven_inboxes]
@@ -108,7 +108,7 @@ def test_depths_are_isolated_by_tenant(
     ]
     assert (
         seven_inboxes[0].run(
-            lambda s: load_alerts(s, member(seven_inboxes[0].tenant.id)).nearly_full
+            lambda s: load_alerts(s, operator_of(seven_inboxes[0].tenant.id)).nearly_full
         )
         == []
     )
@@ -123,7 +123,7 @@ def test_inbox_with_low_limit_is_found_behind_deeper_ones(inbox: AgentInbox) -> 
     many[0].set_limits(max_pending=100)
     small.publish(delay_seconds=600)
     small.set_limits(max_pending=1)
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     assert [item.agent.id for item in inbox.run(lambda s: load_alerts(s, who).nearly_full)] == [
         small.id
     ]
@@ -140,7 +140,7 @@ def test_inbox_with_low_limit_is_found_behind_deeper_ones(inbox: AgentInbox) -> 
 def test_totals_cover_all_inboxes_beyond_the_scan_limit(inbox: AgentInbox) -> None:
     for other in [inbox, *(inbox.tenant.agent() for _ in range(MAX_INBOXES + 1))]:
         other.publish()
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     found = inbox.run(lambda s: load_alerts(s, who))
     assert (len(found.inboxes), found.covers_all_inboxes) == (MAX_INBOXES, False)
     assert [depth.total.pending for depth in found.depths] == [1] * (MAX_INBOXES + 2)

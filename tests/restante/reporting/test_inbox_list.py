@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from restante.accounts.admin import AdminCaller
-from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.bulk.jobs import list_jobs
 from restante.errors import NotFound
 from restante.ids import Prefix, encode_id
 from restante.lifecycle import Status
 from restante.models.accounts import PrincipalKind
-from restante.models.members import Role
 from restante.quarantine.listing import count_quarantined
 from restante.reporting import inboxes
 from restante.reporting.alerts import LONG_WAIT, load_alerts
@@ -25,15 +22,10 @@ from restante.reporting.inbox_events import (
 from restante.reporting.inboxes import list_inboxes, read_inbox
 from restante.storage.transaction import Database
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
+from tests.restante.reporting.operators import operator_of
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 
 pytestmark = pytest.mark.quick
-
-BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
-
-
-def member(tenant_id: bytes) -> AdminCaller:
-    return AdminCaller(tenant_id, BY, role=Role.OPERATOR)
 
 
 def events(
@@ -43,7 +35,7 @@ def events(
     found: list[ListedEvent] = []
     token = None
     public_id = encode_id(Prefix.AGENT, inbox.agent.id)
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     while True:
 
         def page(session, token=token):
@@ -64,7 +56,7 @@ def test_an_inbox_is_counted_by_state(inbox: AgentInbox) -> None:
         inbox.publish()
     inbox.publish(delay_seconds=600)
     inbox.take(limit=1)
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     page = inbox.run(lambda s: list_inboxes(s, who, limit=100))
     line = next(item for item in page.items if item.agent.id == inbox.agent.id)
     assert page.next_token is None
@@ -86,7 +78,7 @@ def test_count_stops_at_the_cap_but_the_oldest_event_is_found(
     inbox.publish()
     pass_time(inbox.database, 10)
     inbox.publish_many([inbox.publication(priority=1)] * 4)
-    found = inbox.run(lambda s: read_inbox(s, member(inbox.tenant.id), inbox.agent.public_id))
+    found = inbox.run(lambda s: read_inbox(s, operator_of(inbox.tenant.id), inbox.agent.public_id))
     assert found.counts[Status.PENDING] == 3
     assert found.oldest_pending_at == events(inbox, Status.PENDING)[0].available_at
 
@@ -112,7 +104,7 @@ def test_scheduled_events_are_ordered_by_due_time(inbox: AgentInbox) -> None:
 
 def test_inspecting_an_event_audits_the_payload_read(inbox: AgentInbox) -> None:
     (event_id,) = poison(inbox, 1, correlation_id="c")
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     found = inbox.run(lambda s: inspect_event(s, who, event_id))
     assert (found.status, found.attempts, found.archived) == (Status.QUARANTINED, 1, False)
     assert found.last_error is not None
@@ -131,7 +123,7 @@ def test_inspecting_an_event_audits_the_payload_read(inbox: AgentInbox) -> None:
 def test_lists_exclude_other_tenants(inbox: AgentInbox, database: Database) -> None:
     (event_id,) = poison(inbox, 1, correlation_id="c")
     start(inbox, order(EVERYTHING))
-    rival = member(make_tenant(database).id)
+    rival = operator_of(make_tenant(database).id)
     public_id = encode_id(Prefix.AGENT, inbox.agent.id)
     for look in (
         lambda s: inspect_event(s, rival, event_id),
@@ -154,7 +146,7 @@ def test_alerts_cover_the_inboxes_with_unfinished_events(inbox: AgentInbox) -> N
     paused.publish()
     paused.set_limits(paused=True)
     pass_time(inbox.database, LONG_WAIT.total_seconds())
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     found = inbox.run(lambda s: load_alerts(s, who))
     assert [group.count for group in found.causes] == [2]
     assert {line.agent.id for line in found.inboxes} == {inbox.agent.id, paused.agent.id}
@@ -181,7 +173,7 @@ def test_counts_of_finished_events_match_the_lists(
         inbox.ack(event)
     for delay in (None, 60, 60, 60):
         inbox.cancel(inbox.publish(delay_seconds=delay).event_id)
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
 
     def count() -> list[int]:
         found = inbox.run(

@@ -24,14 +24,14 @@ from restante.reporting.stats.slots import RETENTION_BY_SPAN
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from tests.restante.quarantine.factories import poison
-from tests.restante.reporting.test_inbox_list import member
+from tests.restante.reporting.operators import operator_of
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 
 def table(inbox: AgentInbox, **asked) -> Page[InboxOverview]:
-    who = member(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     return inbox.run(lambda s: list_inboxes(s, who, **{"limit": 100} | asked))
 
 
@@ -126,14 +126,14 @@ def test_table_excludes_other_tenants(
     for by in InboxSort:
         assert ids(table(rival, sort_by=by)) == [rival.id]
         assert rival.id not in ids(table(five_inboxes[0], sort_by=by))
-    assert rival.run(lambda s: load_alerts(s, member(rival.tenant.id)).nearly_full) == []
+    assert rival.run(lambda s: load_alerts(s, operator_of(rival.tenant.id)).nearly_full) == []
 
 
 def test_nearly_full_counts_current_and_scheduled_events(
     five_inboxes: list[AgentInbox],
 ) -> None:
     first, _, third, fourth, _ = five_inboxes
-    who = member(first.tenant.id)
+    who = operator_of(first.tenant.id)
     third.publish_many([third.publication(delay_seconds=600)] * 4)
     third.set_limits(max_pending=5)
     fourth.set_limits(max_pending=2)
@@ -152,12 +152,12 @@ def test_alerts_pick_deepest_inboxes_not_busiest(inbox: AgentInbox) -> None:
         for event in other.take(limit=2):
             other.ack(event)
     inbox.publish_many([inbox.publication()] * 2)
-    found = inbox.run(lambda s: load_alerts(s, member(inbox.tenant.id)))
+    found = inbox.run(lambda s: load_alerts(s, operator_of(inbox.tenant.id)))
     assert found.inboxes[0].agent.id == inbox.id
 
 
 def test_expired_leases_are_reported_until_reclaimed(inbox: AgentInbox) -> None:
-    who: AdminCaller = member(inbox.tenant.id)
+    who: AdminCaller = operator_of(inbox.tenant.id)
 
     def told() -> list[tuple[bytes, int]]:
         found = inbox.run(lambda s: load_alerts(s, who)).stalled
@@ -173,7 +173,7 @@ def test_expired_leases_are_reported_until_reclaimed(inbox: AgentInbox) -> None:
     pass_time(inbox.database, STALL_THRESHOLD.total_seconds() + 900)  # after any backoff
     inbox.run_due()
     assert told() == [(inbox.id, 3)]
-    rival = member(make_tenant(inbox.database).id)
+    rival = operator_of(make_tenant(inbox.database).id)
     assert inbox.run(lambda s: load_alerts(s, rival)).stalled == []
     inbox.take(limit=2)
     assert told() == [(inbox.id, 1)]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from restante.accounts.admin import AdminCaller
 from restante.accounts.tenants import list_tenants
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination import assignment_listing
@@ -17,20 +16,17 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from tests.restante.quarantine.factories import poison
+from tests.restante.reporting.operators import operator_of
 from tests.support.factories import AgentInbox, make_tenant
 
 BY = AuditContext(Actor(ActorKind.MEMBER, "opr_1"))
-
-
-def operator(tenant_id: bytes) -> AdminCaller:
-    return AdminCaller(tenant_id, BY, role=Role.OPERATOR)
 
 
 def test_events_across_inboxes_are_paged_newest_first(inbox: AgentInbox) -> None:
     other = inbox.tenant.agent()
     ids = [to.publish(type=f"t{n % 3}").event_id for n in range(4) for to in (inbox, other)]
     make_tenant(inbox.database).agent().publish()
-    who = operator(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     seen: list[int | None] = []
     token = None
     for _ in range(10):
@@ -57,7 +53,7 @@ def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:
     for capability in ("none", None, "none", None):
         work = AssignmentRequest(project="p", payload=b"{}", capability=capability, candidates=None)
         inbox.run(lambda s, work=work: assign(s, service, work))
-    who, states, token = operator(inbox.tenant.id), [], None
+    who, states, token = operator_of(inbox.tenant.id), [], None
     for _ in range(4):
 
         def page(session, token=token):
@@ -69,7 +65,7 @@ def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:
             break
     assert states == [AssignmentState.UNROUTABLE] * 2 + [AssignmentState.ASSIGNED] * 2
     assert inbox.run(lambda s: assignment_listing.count_unroutable(s, who)) == 2
-    stranger = operator(make_tenant(inbox.database).id)
+    stranger = operator_of(make_tenant(inbox.database).id)
     assert inbox.run(lambda s: assignment_listing.list_assignments(s, stranger, limit=3)) == (
         [],
         None,
@@ -79,7 +75,7 @@ def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:
 def test_causes_count_all_matching_events(inbox: AgentInbox, monkeypatch) -> None:
     poison(inbox, 2, message="older")
     poison(inbox, 3, message="newer")
-    who = operator(inbox.tenant.id)
+    who = operator_of(inbox.tenant.id)
     groups = inbox.run(lambda s: causes.list_groups(s, who, FailureFilter()))
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]
     signature = groups[0].failure_signature

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from tests.restante_server.cli.conftest import Cli
+from tests.restante_server.cli.runner import ServerCli
 from tests.support.world import verbs
 
 
-def accepts_secret(cli: Cli, client_id: str, secret: str) -> bool:
+def accepts_secret(cli: ServerCli, client_id: str, secret: str) -> bool:
     form = {"grant_type": "client_credentials", "scope": "agent:main:publish"}
     response = cli.world.client.post("/oauth/token", data=form, auth=(client_id, secret))
     return response.status_code == 200
 
 
-def test_grant_and_revoke_apply_only_the_differences(cli: Cli) -> None:
+def test_grant_and_revoke_apply_only_the_differences(cli: ServerCli) -> None:
     alice = cli.world.agent("acme", "alice", verbs("main", "read", "claim"))
     grant = "agent grant --tenant acme alice agent:main:read agent:other:read"
     assert cli.json(grant)["added"] == ["agent:other:read"]
@@ -33,7 +33,7 @@ def test_grant_and_revoke_apply_only_the_differences(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("kind", ["agent", "service"])
-def test_status_and_secrets_decide_who_gets_a_token(cli: Cli, kind: str) -> None:
+def test_status_and_secrets_decide_who_gets_a_token(cli: ServerCli, kind: str) -> None:
     client = getattr(cli.world, kind)("acme", "bob", verbs("main", "publish"))
     target = "--tenant acme bob"
     assert [cli.json(f"{kind} disable {target}")["changed"] for _ in range(2)] == [True, False]
@@ -58,7 +58,7 @@ def test_status_and_secrets_decide_who_gets_a_token(cli: Cli, kind: str) -> None
     assert cli.list_audited().count(f"{kind}.remove") == 1
 
 
-def test_unknown_names_and_other_tenants_are_refused(cli: Cli) -> None:
+def test_unknown_names_and_other_tenants_are_refused(cli: ServerCli) -> None:
     cli.world.tenant("globex", "main")
     other = cli.world.agent("globex", "carol", verbs("main"))
     for reference in (other.id, "carol", "\udcff", "\x1b[2J"):
@@ -66,7 +66,7 @@ def test_unknown_names_and_other_tenants_are_refused(cli: Cli) -> None:
     cli.error("agent disable carol --tenant", "\udcff")
 
 
-def test_unknown_name_error_names_the_list_command(cli: Cli) -> None:
+def test_unknown_name_error_names_the_list_command(cli: ServerCli) -> None:
     assert "`restante agent list`" in cli.error("agent show --tenant acme nobody")
     assert "`restante tenant list`" in cli.error("agent list --tenant nobody")
     assert "`restante member list`" in cli.error("member link --email nobody@example.com")

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.blueprints.support.assignments import assign, read
-from tests.restante_server.cli.conftest import Cli
+from tests.restante_server.cli.runner import ServerCli
 from tests.support.databases.markers import find_marker
 from tests.support.world import verbs
 
 pytestmark = pytest.mark.quick
 
 
-def test_cancel_and_erase_finish_without_a_server(cli: Cli) -> None:
+def test_cancel_and_erase_finish_without_a_server(cli: ServerCli) -> None:
     alice, bob = (cli.world.agent("acme", name, verbs("main")) for name in ("alice", "bob"))
     database = cli.world.state.database
     project = cli.json("project update --tenant acme main --keep-payload-seconds 60")

@@ -10,7 +10,7 @@ import pytest
 
 from restante_server.cli import if_missing, sources
 from restante_server.cli.main import main
-from tests.restante_server.cli.conftest import Cli
+from tests.restante_server.cli.runner import ServerCli
 from tests.support.world import verbs
 
 pytestmark = pytest.mark.quick
@@ -30,7 +30,7 @@ COPIES = 3
 
 @pytest.mark.all_databases
 def test_one_of_several_commands_creates_the_object_and_gets_the_secret(
-    cli: Cli, monkeypatch: pytest.MonkeyPatch
+    cli: ServerCli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cli.world.agent("acme", "alice", verbs("main"))
     results: list[dict[str, Any]] = []
@@ -57,7 +57,7 @@ def test_one_of_several_commands_creates_the_object_and_gets_the_secret(
             assert "/sign-in/" not in str(existing)
 
 
-def test_existing_agent_is_unchanged_and_a_removed_one_is_an_error(cli: Cli) -> None:
+def test_existing_agent_is_unchanged_and_a_removed_one_is_an_error(cli: ServerCli) -> None:
     cli.world.agent("acme", "alice", verbs("main", "read"))
     create = "agent create --tenant acme --name alice --grant agent:main:claim"
     assert "already exists" in cli.error(create)

@@ -11,14 +11,14 @@ from restante.models.accounts import Tenant
 from restante.quarantine import selection
 from restante_server.cli import jobs
 from restante_server.cli.transactions import open_database
-from tests.restante_server.cli.conftest import Cli
+from tests.restante_server.cli.runner import ServerCli
 from tests.support.world import Caller, verbs
 
 HOSTILE = "\N{RIGHT-TO-LEFT OVERRIDE}\nevt_forged"
 
 
 @pytest.fixture
-def alice(cli: Cli) -> Caller:
+def alice(cli: ServerCli) -> Caller:
     return cli.world.agent("acme", "alice", verbs("main"))
 
 
@@ -36,11 +36,11 @@ def reject(agent: Caller, reason: str = "broken", **message: Any) -> str:
     return settle(agent, "reject", {"reason": reason}, **message)
 
 
-def list_ids(cli: Cli, *filters: str) -> list[str]:
+def list_ids(cli: ServerCli, *filters: str) -> list[str]:
     return [e["event_id"] for e in cli.json("quarantine list --tenant acme", *filters)["events"]]
 
 
-def test_show_redacts_audits_and_escapes(cli: Cli, alice: Caller) -> None:
+def test_show_redacts_audits_and_escapes(cli: ServerCli, alice: Caller) -> None:
     payload = {"iban": "DE02", "note": "\x1b[2J\x9b", "n": 2**63 - 1}
     event_id = reject(alice, HOSTILE, payload=payload)
     rule = update(Tenant).values(redacted_paths=["/iban"])
@@ -61,7 +61,7 @@ def test_show_redacts_audits_and_escapes(cli: Cli, alice: Caller) -> None:
 
 
 def test_redrive_and_discard_finish_without_a_server(
-    cli: Cli, alice: Caller, monkeypatch: pytest.MonkeyPatch
+    cli: ServerCli, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, *rest = (reject(alice) for _ in range(4))
     assert list_ids(cli, "--agent", "alice", "--since", "2020-01-01T00:00+02:00")[-1] == first
@@ -83,7 +83,7 @@ def test_redrive_and_discard_finish_without_a_server(
     assert cli.list_audited() == ["event.discard", "event.redrive", "event.redrive"]
 
 
-def test_redrive_fails_if_an_event_needs_force(cli: Cli, alice: Caller) -> None:
+def test_redrive_fails_if_an_event_needs_force(cli: ServerCli, alice: Caller) -> None:
     event_id = reject(alice, ordering_key="k")
     settle(alice, "ack", {}, ordering_key="k")
     redrive = f"quarantine redrive --tenant acme {event_id}"
@@ -92,7 +92,7 @@ def test_redrive_fails_if_an_event_needs_force(cli: Cli, alice: Caller) -> None:
 
 
 def test_interrupt_cancels_the_job(
-    cli: Cli, alice: Caller, monkeypatch: pytest.MonkeyPatch
+    cli: ServerCli, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
@@ -103,14 +103,16 @@ def test_interrupt_cancels_the_job(
     assert list_ids(cli) == [event_id]
 
 
-def test_commands_have_the_limits_and_listeners_of_the_server(cli: Cli) -> None:
+def test_commands_have_the_limits_and_listeners_of_the_server(cli: ServerCli) -> None:
     server = cli.world.state.database.context
     with open_database() as database:
         for name in ("limits", "followers"):
             assert getattr(database.context, name) == getattr(server, name) is not None
 
 
-def test_redrive_warns_of_attempts_that_may_have_taken_effect(cli: Cli, alice: Caller) -> None:
+def test_redrive_warns_of_attempts_that_may_have_taken_effect(
+    cli: ServerCli, alice: Caller
+) -> None:
     for outcome in ("none", "unknown"):
         error = {"code": "E", "message": "Timed out", "outcome": outcome, "reference": "ch_1"}
         event_id = settle(alice, "release", {"error": error}, max_attempts=1)

@@ -8,11 +8,11 @@ from restante.models.audit import AuditEntry
 from restante.models.policies import POLICIES
 from tests.blueprints.support.sources import build_body, create_sender
 from tests.restante.operations.full_tenant import dump
-from tests.restante_server.cli.conftest import Cli
+from tests.restante_server.cli.runner import ServerCli
 from tests.support.world import verbs
 
 
-def test_suspend_and_resume_can_be_repeated_and_are_audited(cli: Cli) -> None:
+def test_suspend_and_resume_can_be_repeated_and_are_audited(cli: ServerCli) -> None:
     assert [cli.json("tenant suspend acme")["changed"] for _ in range(2)] == [True, False]
     assert cli.json("tenant list")["tenants"][0]["status"] == "suspended"
     assert cli.json("tenant resume acme")["status"] == "active"
@@ -20,7 +20,7 @@ def test_suspend_and_resume_can_be_repeated_and_are_audited(cli: Cli) -> None:
     assert "No tenant has" in cli.error("tenant suspend nobody")
 
 
-def test_tenant_is_deleted_without_leaving_its_name(cli: Cli) -> None:
+def test_tenant_is_deleted_without_leaving_its_name(cli: ServerCli) -> None:
     world = cli.world
     world.agent("acme", "alice", verbs("main"))
     create_sender(world).deliver(build_body())
@@ -40,7 +40,7 @@ def test_tenant_is_deleted_without_leaving_its_name(cli: Cli) -> None:
     assert agent.get("A/inbox").status_code == 401
 
 
-def test_suspension_records_its_reason_and_creating_warns(cli: Cli) -> None:
+def test_suspension_records_its_reason_and_creating_warns(cli: ServerCli) -> None:
     assert not cli.run("project create --tenant acme early").stderr
     cli.json("tenant suspend acme --reason Unpaid")
     query = select(AuditEntry.reason).filter_by(action="tenant.suspend")

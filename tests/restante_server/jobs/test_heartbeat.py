@@ -17,7 +17,6 @@ from restante_server.jobs.streams import (
     AgentHeartbeatJob,
 )
 from restante_server.streams import EndReason, OpenStreams, Stream
-from tests.restante_server.conftest import HEARTBEAT_SECONDS
 from tests.support.clock import FakeClock
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, Tenant
@@ -63,15 +62,16 @@ def test_a_stream_that_is_due_gets_its_heartbeat(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
     inbox: AgentInbox,
+    streams: OpenStreams,
     clock: FakeClock,
     notes: PresenceBuffer,
 ) -> None:
     stream = subscribe(inbox)
     assert heartbeat.run_once()["beats"] == 0
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     assert heartbeat.run_once() == {"beats": 1, "revoked": 0}
     assert stream.heartbeat_pending
-    assert clock.now < stream.heartbeat_at <= clock.now + HEARTBEAT_SECONDS
+    assert clock.now < stream.heartbeat_at <= clock.now + streams.heartbeat_seconds
     assert notes.take() == {inbox.id: False}
 
 
@@ -81,6 +81,7 @@ def test_revoked_stream_ends_within_one_heartbeat(
     database: TestDatabase,
     subscribe: Subscribe,
     tenant: Tenant,
+    streams: OpenStreams,
     clock: FakeClock,
     what: str,
 ) -> None:
@@ -102,7 +103,7 @@ def test_revoked_stream_ends_within_one_heartbeat(
         "key": delete(ServerKey),
     }
     change(database, mine[what])
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     heartbeat.run_once()
     assert reason(stream) is EndReason.REVOKED
     assert not stream.heartbeat_pending
@@ -114,12 +115,13 @@ def test_stream_drops_projects_that_are_no_longer_granted(
     database: TestDatabase,
     subscribe: Subscribe,
     inbox: AgentInbox,
+    streams: OpenStreams,
     clock: FakeClock,
 ) -> None:
     stream = subscribe(inbox)
     gone = delete(GrantedScope).where(GrantedScope.scope == "agent:p:read")
     change(database, gone)
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     heartbeat.run_once()
     assert reason(stream) is None
     assert stream.project_ids == {inbox.tenant.projects["q"].id}
@@ -130,6 +132,7 @@ def test_statement_count_does_not_grow_with_streams(
     database: TestDatabase,
     subscribe: Subscribe,
     tenant: Tenant,
+    streams: OpenStreams,
     clock: FakeClock,
 ) -> None:
     statements = []
@@ -138,7 +141,7 @@ def test_statement_count_does_not_grow_with_streams(
         statements.append(statement)
 
     def counted() -> int:
-        clock.now += HEARTBEAT_SECONDS
+        clock.now += streams.heartbeat_seconds
         statements.clear()
         event.listen(database.engine, "before_cursor_execute", note)
         heartbeat.run_once()
@@ -173,6 +176,7 @@ def test_streams_survive_a_short_database_outage(
     database: TestDatabase,
     subscribe: Subscribe,
     inbox: AgentInbox,
+    streams: OpenStreams,
     clock: FakeClock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -184,34 +188,38 @@ def test_streams_survive_a_short_database_outage(
     with monkeypatch.context() as patch:
         patch.setattr(database, "run", away)
         for _ in range(MAX_UNCHECKED_HEARTBEATS - 1):
-            clock.now += HEARTBEAT_SECONDS
+            clock.now += streams.heartbeat_seconds
             heartbeat.run_once()
             assert stream.heartbeat_pending
             stream.heartbeat_pending = False
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     heartbeat.run_once()
     assert stream.failed_checks == 0  # the database recovered in time
     with monkeypatch.context() as patch:
         patch.setattr(database, "run", away)
         for _ in range(MAX_UNCHECKED_HEARTBEATS):
             stream.heartbeat_pending = False
-            clock.now += HEARTBEAT_SECONDS
+            clock.now += streams.heartbeat_seconds
             heartbeat.run_once()
     assert reason(stream) is EndReason.LIFETIME
 
 
 def test_stuck_writer_is_disconnected(
-    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, inbox: AgentInbox, clock: FakeClock
+    heartbeat: AgentHeartbeatJob,
+    subscribe: Subscribe,
+    inbox: AgentInbox,
+    streams: OpenStreams,
+    clock: FakeClock,
 ) -> None:
     stream, stream.connection = (created := subscribe(inbox)), FakeConnection()
     assert stream is created
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     heartbeat.run_once()
     assert stream.heartbeat_pending  # the writer never sends it
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     heartbeat.run_once()
     assert not stream.connection.hung_up
-    clock.now += HEARTBEAT_SECONDS
+    clock.now += streams.heartbeat_seconds
     heartbeat.run_once()
     assert stream.connection.hung_up
 
@@ -244,9 +252,9 @@ def test_many_streams_are_checked_in_batches_and_on_time(
             is not None
         )
     for number, stream in enumerate(streams.all()):
-        stream.heartbeat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / count
+        stream.heartbeat_at = clock.now + 0.9 * streams.heartbeat_seconds * number / count
     beats = []
-    for _ in range(round(HEARTBEAT_SECONDS / heartbeat.pause_seconds)):
+    for _ in range(round(streams.heartbeat_seconds / heartbeat.pause_seconds)):
         clock.now += heartbeat.pause_seconds
         beats.append(heartbeat.run_once()["beats"])
     assert all(stream.heartbeat_pending for stream in streams.all())

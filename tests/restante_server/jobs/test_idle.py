@@ -40,7 +40,7 @@ from restante_server.jobs.runtime import Runtime
 from restante_server.streams import Stream
 from tests.blueprints.support.callbacks import http
 from tests.restante.callbacks.fakes import VERBS, Hooks
-from tests.restante.member_notifications.test_notifier import Team
+from tests.restante.member_notifications.team import Team
 from tests.restante.schedules.helpers import add_schedule
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox

@@ -17,8 +17,8 @@ from restante.ids import Prefix, parse_id
 from restante.models.auth import Credential
 from restante.models.members import Role
 from restante_server.jobs.streams import AgentHeartbeatJob
-from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.logins import submit_code
 from tests.blueprints.console.support.members import APPLY, PREVIEW, ScopeSetup
 from tests.support.world import Caller, World, verbs
 

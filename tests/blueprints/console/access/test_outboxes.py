@@ -16,8 +16,8 @@ from restante_agent.outbox import enqueue, poison, reporter
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.relay import Relay
 from restante_server.jobs.passes import save_presence
-from tests.blueprints.console.support.browser import actions, signed_in
-from tests.blueprints.console.test_outages import list_alerts, visit
+from tests.blueprints.console.support.browser import actions, signed_in, visit
+from tests.blueprints.console.support.pages import list_alerts
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, verbs
 

@@ -10,12 +10,10 @@ from sqlalchemy import select
 from restante.callbacks.excerpts import build_excerpt
 from restante.egress.errors import FailureCause
 from restante.models.callbacks import CallbackResponse
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
-from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
-from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.callbacks import call_out_to, http
+from tests.blueprints.support.administration import administrator, run_bulk_jobs
+from tests.blueprints.support.callbacks import call_out_to, http, run_relay_once
 from tests.support.jobs import make_job
 from tests.support.world import World
 

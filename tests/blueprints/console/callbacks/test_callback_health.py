@@ -5,14 +5,13 @@ from __future__ import annotations
 import pytest
 
 from restante.egress.errors import FailureCause
-from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.callbacks import (
     CallbackSetup,
     add_attempts,
     make_callback_setup,
 )
-from tests.blueprints.support.callbacks import register, registered
+from tests.blueprints.support.callbacks import register, registered, run_relay_once
 from tests.support.world import World
 
 

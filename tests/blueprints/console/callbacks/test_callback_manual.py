@@ -18,10 +18,9 @@ from restante.callbacks.manual import BURST
 from restante.callbacks.scheduler import Capacity
 from restante.models.callbacks import Callback
 from restante_agent.callbacks import ChallengeResponse, Verifier
-from tests.blueprints.agents.test_callback_attempts import make_relay, run_relay_once
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
-from tests.blueprints.support.callbacks import SECRET, http, registered
+from tests.blueprints.support.callbacks import SECRET, http, make_relay, registered, run_relay_once
 from tests.restante.egress.servers import egress_to, serving
 from tests.support.world import World
 

@@ -16,7 +16,7 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.assignments import assign, read, settle
+from tests.blueprints.support.assignments import assign, read, settle_next
 from tests.support.world import Caller, World, unknown_id
 
 
@@ -35,7 +35,7 @@ def test_unassigned_work_is_listed_first_and_counted(
     assert list_assignment_ids(browser) == []
     assert "No assignments yet" in browser.page.text
     done = assign(bob, alice)["assignment_id"]
-    settle(alice, "ack")
+    settle_next(alice, "ack")
     nobody = assign(bob, capability="none")["assignment_id"]
     runs = [assign(bob, alice)["assignment_id"] for _ in range(2)]
     assert list_assignment_ids(browser) == [nobody, *runs[::-1], done]
@@ -76,7 +76,7 @@ def test_detail_shows_candidates_and_why_they_were_skipped(
     assert "waiting for alice, which is offline. The assignment will not move" in browser.page.text
     check_markup(browser.page)
     check_style_size(browser.page)
-    settle(alice, "reject", reason="not mine")
+    settle_next(alice, "reject", reason="not mine")
     browser.get(f"/assignments/{assignment['assignment_id']}")
     assert "has no agent. Reason: 1 candidate failed (max_candidates reached)." in browser.page.text
     (event,) = [a for a in browser.page.all("a") if a.text == "View last event"]

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.quarantine.test_list import read_totals
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,
@@ -12,7 +10,9 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
+from tests.blueprints.console.support.pages import read_totals
 from tests.blueprints.support.assignments import assign
+from tests.blueprints.support.events import quarantine_events
 from tests.support.waiting import wait_until
 from tests.support.world import Caller, World, unknown_id, verbs
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.support.administration import run_bulk_jobs
 from tests.support.world import Caller, World, verbs
 
 

@@ -6,31 +6,27 @@ import pytest
 
 from blueprints.console.inboxes import conversations
 from restante.models.members import Role
-from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.console.support.escaping import ATTACKS
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import check_markup
-from tests.blueprints.console.test_escaping import ATTACKS
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.console.support.payloads import (
+    CONVERSATION,
+    IBAN,
+    set_redacted_paths,
+    show_contents,
+)
+from tests.blueprints.support.assignments import settle_next
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
 from tests.end_to_end.browser.seeded_conversation import CORRELATION_ID, add_conversation
 from tests.support.world import Caller, World
 
-PAGE = "/conversations?correlation_id=c"
 READ = ("payload.read", "done")
 
 
 def list_messages(browser: Browser) -> list[Element]:
     return browser.page.one("ol", id="messages").all("li")
-
-
-def show_contents(browser: Browser, path: str = PAGE) -> str:
-    """Select Show contents, and return the URL that it leads to."""
-    browser.get(path)
-    url = browser.send("/conversations").headers["Location"]
-    assert browser.follow().status_code == 200
-    return url
 
 
 def test_messages_show_parties_outcomes_and_timing(world: World) -> None:
@@ -65,7 +61,7 @@ def test_messages_show_parties_outcomes_and_timing(world: World) -> None:
 
 def test_dropped_payloads_link_to_the_setting(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice, correlation_id="c")
-    settle(alice, "ack", result={"answer": 42})
+    settle_next(alice, "ack", result={"answer": 42})
     browser = signed_in(world)
     show_contents(browser)
     assert "The payload was deleted on completion." in list_messages(browser)[0].text
@@ -95,7 +91,7 @@ def test_one_audit_entry_covers_all_pages_for_one_member(
     assert "secret" not in browser.get(url.replace("correlation_id=c", "correlation_id=other")).text
     assert "secret" not in signed_in(world, email="other@example.com").get(url).text
     for query in ("view=x", "view=%00", "view=", "start=x", f"start=evt_{'f' * 32}"):
-        response = browser.get(f"{PAGE}&{query}")
+        response = browser.get(f"{CONVERSATION}&{query}")
         assert (response.status_code, "secret" in response.text) == (200, False)
     monkeypatch.setattr(conversations, "ACCESS_MINUTES", -1)
     show_contents(browser)
@@ -105,7 +101,7 @@ def test_one_audit_entry_covers_all_pages_for_one_member(
 def test_contents_are_redacted_for_members(world: World, alice: Caller, bob: Caller) -> None:
     set_redacted_paths(world, "/iban")
     bob.publish(alice, correlation_id="c", report=["completed"])
-    settle(alice, "ack", result=IBAN)
+    settle_next(alice, "ack", result=IBAN)
     bob.publish(alice, correlation_id="c", payload={"iban": IBAN})
     browser = signed_in(world)
     show_contents(browser)
@@ -131,7 +127,7 @@ def test_untrusted_text_is_escaped(world: World, alice: Caller, bob: Caller) -> 
     correlation_id = '"><script>&x=#/'
     for text in ATTACKS:
         bob.publish(alice, correlation_id=correlation_id, type=text[:100], payload={text: text})
-        settle(alice, "reject", reason=f"{text}\n{text}")
+        settle_next(alice, "reject", reason=f"{text}\n{text}")
     browser = signed_in(world)
     browser.get("/conversations", query_string={"correlation_id": correlation_id})
     browser.send("/conversations")
@@ -180,7 +176,7 @@ def test_follow_ups_need_no_correlation_id(
     monkeypatch.setattr(conversations, "PAGE_SIZE", 2)
     request = send(alice, bob, correlation_id=correlation_id)
     question = send(bob, alice, causation_id=request, report=["completed"])
-    settle(alice, "ack", result=1)
+    settle_next(alice, "ack", result=1)
     held = {
         event["event_id"]: event
         for event in call_tool(bob, "claim", limit=2)["structuredContent"]["leases"]

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_erasure import MARKER, fill_every_column
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import actions, add_colleague, signed_in
-from tests.blueprints.support.a2a import settle
-from tests.blueprints.support.administration import administrator, step
+from tests.blueprints.support.administration import administrator, run_bulk_jobs, step
+from tests.blueprints.support.erasure import MARKER, fill_every_column
+from tests.blueprints.support.events import settle
 from tests.blueprints.support.resources import expire_by_retention
 from tests.support.databases.markers import dump_tables, find_marker
 from tests.support.jobs import make_job

@@ -9,16 +9,17 @@ import pytest
 from blueprints.console.common.json_viewer import MAX_TREE_BYTES, format_json
 from blueprints.console.quarantine.amend import validate_json
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     actions,
     add_colleague,
     audit_entries,
     signed_in,
 )
+from tests.blueprints.console.support.escaping import ATTACKS, skeleton
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.console.test_escaping import ATTACKS, skeleton
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.events import quarantine_events
 from tests.blueprints.support.resources import expire_by_retention
 from tests.support.world import Caller, World, unknown_id, verbs
 

@@ -6,9 +6,9 @@ import pytest
 
 from restante.models.members import Role
 from restante.reporting import event_search
-from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.inboxes.test_retries import ERROR, release_all
 from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.failures import ERROR, release_all
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.quick

@@ -6,25 +6,16 @@ import pytest
 
 from restante.models.members import Role
 from restante.reporting import payload_search
-from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import (
-    Browser,
     actions,
     audit_entries,
     make_member,
     signed_in,
 )
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.console.support.payloads import IBAN, search_payloads, set_redacted_paths
+from tests.blueprints.support.assignments import settle_next
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
-
-
-def search(browser: Browser, text: str, path: str = "/events/payloads") -> list[str]:
-    """Search payloads, and return the IDs of the listed events."""
-    browser.get("/events")
-    assert browser.post(path, {"csrf": browser.token(), "text": text}).status_code == 303
-    assert browser.follow().status_code == 200
-    return [cell.all("a")[0].attributes["href"][8:] for cell in browser.page.all("th", scope="row")]
 
 
 def test_one_click_on_the_results_page_searches_payloads(
@@ -48,32 +39,32 @@ def test_redacted_values_never_match(world: World, alice: Caller, bob: Caller) -
     (event,) = bob.publish(alice, payload={"iban": IBAN, "name": "x"})
     member = signed_in(world)
     for text in (IBAN[:6], f"iban = {IBAN}", "/iban"):
-        assert search(member, text) == [], text
-    assert search(member, "") == [event["event_id"]]
+        assert search_payloads(member, text) == [], text
+    assert search_payloads(member, "") == [event["event_id"]]
     assert IBAN not in member.answer.text
     assert "[redacted: /iban]" in member.page.text
     assert actions(world)[-1] == ("payload.read", "done")
-    assert search(member, "", f"/events/selected?selected={event['event_id']}")
+    assert search_payloads(member, "", f"/events/selected?selected={event['event_id']}")
     assert IBAN not in member.answer.text
     admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
-    assert search(admin, IBAN[:6]) == [event["event_id"]]
+    assert search_payloads(admin, IBAN[:6]) == [event["event_id"]]
 
 
 def test_completed_events_match_only_if_their_payload_is_kept(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     bob.publish(alice, payload={"a": "needle"})
-    settle(alice, "ack")
+    settle_next(alice, "ack")
     admin = world.service("acme", "admin", ["tenant:agents:write"])
     admin.call("PATCH", "admin/projects/main", json={"keep_payload_seconds": 60})
     (kept,) = bob.publish(alice, payload={"a": "needle"})
-    settle(alice, "ack")
+    settle_next(alice, "ack")
     browser = signed_in(world)
-    assert search(browser, "needle") == [kept["event_id"]]
+    assert search_payloads(browser, "needle") == [kept["event_id"]]
     assert "1 event has no payload" in browser.page.text
     assert browser.page.one("a", href="/projects/other#payloads")
     world.pass_time(61)
-    assert search(browser, "needle") == []
+    assert search_payloads(browser, "needle") == []
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_EVENTS", 2), ("MAX_BYTES", 20)])
@@ -85,7 +76,7 @@ def test_search_stops_at_its_limit_and_continues(
         bob.publish(alice, payload={"a": text})[0] for text in ("needle", "straw", "straw")
     )
     browser = signed_in(world)
-    assert search(browser, "needle") == []
+    assert search_payloads(browser, "needle") == []
     assert "Searched 2 events, back to" in browser.page.text
     (more,) = (a for a in browser.page.all("a") if a.text == "Search older events")
     browser.get(more.attributes["href"])
@@ -99,9 +90,11 @@ def test_search_stays_within_the_filter_and_the_tenant(
     signature = alice.get(f"A/inbox/{failed}").json["failure_signature"]
     (scheduled,) = alice.publish(bob, payload={"n": 0}, delay_seconds=600)
     browser = signed_in(world)
-    assert search(browser, "n", f"/events/payloads?cause={signature}") == [failed]
-    assert search(browser, "n", "/events/payloads?state=scheduled") == [scheduled["event_id"]]
-    assert search(browser, "n", "/events/payloads?inbox=bob") == []
+    assert search_payloads(browser, "n", f"/events/payloads?cause={signature}") == [failed]
+    assert search_payloads(browser, "n", "/events/payloads?state=scheduled") == [
+        scheduled["event_id"]
+    ]
+    assert search_payloads(browser, "n", "/events/payloads?inbox=bob") == []
     assert (
         browser.post("/events/payloads", {"csrf": browser.token(), "text": "x" * 201}).status_code
         == 422
@@ -109,7 +102,7 @@ def test_search_stays_within_the_filter_and_the_tenant(
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="rival@example.com")
     for query in ("", f"cause={signature}", f"inbox={alice.id}", f"inbox={bob.id}&state=scheduled"):
-        assert search(rival, "n", f"/events/payloads?{query}") == [], query
+        assert search_payloads(rival, "n", f"/events/payloads?{query}") == [], query
 
 
 def test_results_can_be_loaded_again_only_by_the_same_session_for_a_while(

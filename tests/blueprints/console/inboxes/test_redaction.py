@@ -5,25 +5,11 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.support.browser import Browser, actions, add_colleague, signed_in
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.console.support.browser import actions, add_colleague, signed_in
+from tests.blueprints.console.support.payloads import IBAN, open_payload, set_redacted_paths
+from tests.blueprints.support.assignments import settle_next
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, unknown_id
-
-IBAN = "DE02120300000000202051"
-
-
-def set_redacted_paths(world: World, *paths: str) -> None:
-    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
-    response = admin_service.call("PATCH", "admin/tenant", json={"redacted_paths": list(paths)})
-    assert (response.status_code, response.json["redacted_paths"]) == (200, sorted(paths))
-
-
-def open_payload(browser: Browser, event_id: str) -> Browser:
-    browser.get(f"/events/{event_id}")
-    browser.submit(f"/events/{event_id}/payload#payload")
-    assert browser.answer.status_code == 200
-    return browser
 
 
 def test_redacted_values_are_hidden_from_members_only(
@@ -57,7 +43,7 @@ def test_redaction_hides_the_result_in_a_delivery_report(
 ) -> None:
     set_redacted_paths(world, "/n")
     bob.publish(alice, report=["completed"])
-    settle(alice, "ack", result={"iban": IBAN})
+    settle_next(alice, "ack", result={"iban": IBAN})
     (report,) = bob.claim()
     browser = open_payload(signed_in(world), report["event_id"])
     assert '"status":"completed"' in browser.page.one("pre").raw

@@ -2,25 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from blueprints.console.inboxes import leases, listing
 from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.failures import ERROR, release_all
 from tests.blueprints.console.support.html_checks import check_markup
 from tests.support.world import Caller, World, verbs
-
-ERROR = {"code": "provider_down", "message": "No <b>route</b> to host"}
-
-
-def release_all(agent: Caller, **fields: Any) -> list[str]:
-    """Claim the available events, release them for an hour, and return their ids."""
-    events = agent.claim()
-    for event in events:
-        body = {"claim_generation": event["claim_generation"], "delay_seconds": 3600} | fields
-        assert agent.post(f"A/inbox/{event['event_id']}/release", body).status_code == 200
-    return [event["event_id"] for event in events]
 
 
 def open_list(world: World, agent: Caller) -> Browser:

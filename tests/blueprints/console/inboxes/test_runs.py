@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.console.support.payloads import set_redacted_paths
 from tests.support.databases.markers import find_marker
 from tests.support.world import Caller, World
 

@@ -3,33 +3,17 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 import pytest
 
 from restante.inbox.events.failures import MAX_TRACE_BYTES
 from restante.models.members import Role
-from tests.blueprints.console.inboxes.test_redaction import open_payload, set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.console.support.failures import FUNCTION, TRACE, fail_next
+from tests.blueprints.console.support.payloads import open_payload, set_redacted_paths
 from tests.support.databases.markers import find_marker
 from tests.support.paths import ROOT
 from tests.support.world import Caller, World
-
-FUNCTION = "private_function"
-TRACE = f"""Traceback (most recent call last):
-  File "<script>", line 7, in {FUNCTION}
-KeyError: 'text'"""
-
-
-def fail_next(agent: Caller, route: str = "release", **error: str) -> Any:
-    """Claim the agent's only event, and release it with an error through `route`."""
-    (event,) = agent.claim()
-    error = {"code": "KeyError", "message": "'text'", "trace": TRACE} | error
-    body = {"claim_generation": event["claim_generation"], "error": error, "delay_seconds": 0}
-    if route == "release":
-        return agent.post(f"A/inbox/{event['event_id']}/release", body)
-    batch = {"release": [body | {"event_id": event["event_id"]}]}
-    return agent.call("POST", f"A/inbox/{route}", json=batch, headers={"Idempotency-Key": "k"})
 
 
 @pytest.mark.parametrize("route", ["release", "settle", "claim", "turn"])

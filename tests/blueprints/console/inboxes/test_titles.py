@@ -10,8 +10,8 @@ from restante.errors import ValidationFailed
 from restante.inbox.events.titles import make_title
 from restante.inbox.publishing.library import message
 from restante_agent import _json
-from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.payloads import set_redacted_paths
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World
 

@@ -18,13 +18,8 @@ from restante.notifications.presence import write_presence
 from restante.permissions.scopes import TenantScope
 from restante.reporting import alerts
 from restante.reporting.waits import WaitReason
-from tests.blueprints.console.support.browser import (
-    Browser,
-    device,
-    make_member,
-    poll_device,
-    signed_in,
-)
+from tests.blueprints.console.support.browser import Browser, make_member, signed_in
+from tests.blueprints.console.support.logins import device, poll_device
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.asks import ask, settle, start

@@ -14,14 +14,8 @@ from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.ids import Prefix, encode_id
 from restante.models.members import Member, Role
 from restante.permissions.roles import PermissionDenied
-from tests.blueprints.console.support.browser import (
-    Browser,
-    audit_entries,
-    device,
-    make_member,
-    poll_device,
-    signed_in,
-)
+from tests.blueprints.console.support.browser import Browser, audit_entries, make_member, signed_in
+from tests.blueprints.console.support.logins import device, poll_device
 from tests.support.serving import RestanteCommand
 from tests.support.world import Caller, World, open_world, verbs
 

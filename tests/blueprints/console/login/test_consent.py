@@ -19,8 +19,10 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
-from tests.blueprints.console.test_headers import parse_csp
+from tests.blueprints.console.support.html_checks import parse_csp
 from tests.blueprints.support.browser_logins import (
+    DOCUMENT,
+    DOCUMENT_URL,
     REDIRECT_URI,
     McpClient,
     read_redirect,
@@ -30,9 +32,6 @@ from tests.blueprints.support.browser_logins import (
 )
 from tests.blueprints.support.callbacks import http
 from tests.support.world import Caller, World, unknown_id, verbs
-
-DOCUMENT_URL = "https://client.example.org/oauth/metadata-document-with-a-rather-long-name.json"
-DOCUMENT = {"client_id": DOCUMENT_URL, "client_name": "Helper", "redirect_uris": [REDIRECT_URI]}
 
 
 @pytest.fixture

@@ -15,31 +15,13 @@ from tests.blueprints.console.support.browser import (
     Browser,
     actions,
     audit_entries,
-    device,
     make_member,
-    poll_device,
     signed_in,
 )
+from tests.blueprints.console.support.logins import device, poll_device, submit_code
 from tests.support.world import Caller, World, verbs
 
 WRONG_CODE = "BCDFG-HJKLM"
-
-
-@pytest.fixture
-def agent(world: World) -> Caller:
-    """An agent that may read, claim, publish and write memory in main."""
-    return world.agent("acme", "dock-tablet", verbs("main", "read", "claim", "publish", "memory"))
-
-
-@pytest.fixture
-def browser(world: World) -> Browser:
-    return signed_in(world, role=Role.TENANT_ADMIN)
-
-
-def submit_code(browser: Browser, code: str, **typed: str) -> Browser:
-    browser.get("/device")
-    browser.send("/device", user_code=code, **typed)
-    return browser
 
 
 def test_device_is_reviewed_approved_and_logs_in(

@@ -7,17 +7,9 @@ import pytest
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.models.members import Role
-from tests.blueprints.console.login.test_device import agent, browser, submit_code
-from tests.blueprints.console.support.browser import (
-    Browser,
-    actions,
-    device,
-    poll_device,
-    signed_in,
-)
+from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.logins import device, poll_device, submit_code
 from tests.support.world import Caller, World, unknown_id, verbs
-
-__all__ = ["agent", "browser"]
 
 NEW_AGENT = "Approve this device for a new agent?"
 
@@ -65,7 +57,7 @@ def test_foreign_or_unknown_agent_cannot_be_picked(world: World, browser: Browse
     for agent_id in (rival.id, unknown_id("agt"), "nonsense"):
         submit_code(browser, waiting.user_code, agent=agent_id)
         answers.append((browser.answer.status_code, browser.page.one("p", role="alert").text))
-        form = browser.page.form("/device/refuse") | {"same": "yes", "agent": agent}
+        form = browser.page.form("/device/refuse") | {"same": "yes", "agent": agent_id}
         browser.post("/device/approve", form)
         assert browser.answer.status_code == 422
     assert set(answers) == {

@@ -8,7 +8,6 @@ import pytest
 
 from restante.context import SessionTimeouts
 from restante.models.members import Member, Role
-from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import (
     Browser,
     actions,
@@ -16,6 +15,7 @@ from tests.blueprints.console.support.browser import (
     make_member,
     signed_in,
 )
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, verbs
 
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}

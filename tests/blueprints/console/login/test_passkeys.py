@@ -31,7 +31,7 @@ from tests.blueprints.console.support.passkeys import (
     make_passkey,
     present,
 )
-from tests.blueprints.console.test_csrf import dump_tables
+from tests.blueprints.support.side_effects import dump_tables
 from tests.support.jobs import make_job
 from tests.support.world import World
 

@@ -10,17 +10,15 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import get_tenant
 from restante.models.members import Role
 from restante_server.cli.demo import make_demo
-from tests.blueprints.console.inboxes.test_conversation import show_contents
-from tests.blueprints.console.inboxes.test_payload_search import search
-from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
-from tests.blueprints.console.support.browser import (
-    Browser,
-    actions,
-    audit_entries,
-    device,
-    signed_in,
+from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.console.support.logins import device
+from tests.blueprints.console.support.payloads import (
+    IBAN,
+    search_payloads,
+    set_redacted_paths,
+    show_contents,
 )
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.support.assignments import settle_next
 from tests.support.world import Caller, World, verbs
 
 WEEK = 7 * 86_400
@@ -41,7 +39,7 @@ def complete(worker: Caller, payload: str, project: str = "shop") -> str:
         f'"ordering_key":"k","payload":{payload}}}'
     )
     response = worker.post("events", data=body, content_type="application/json")
-    settle(worker, "ack")
+    settle_next(worker, "ack")
     return str(response.json["events"][0]["event_id"])
 
 
@@ -63,7 +61,7 @@ def test_completed_event_is_found_by_text_and_shown_in_its_conversation(
     worker = world.agent(tenant, "worker", verbs("demo"))
     event_id = complete(worker, '{"text": "Ship to Nordvik?"}', "demo")
     member = signed_in(world, tenant=tenant)
-    assert search(member, "nordvik") == [event_id]
+    assert search_payloads(member, "nordvik") == [event_id]
     show_contents(member)
     assert "Ship to Nordvik?" in member.page.text
     projects = database.run(lambda s: load_projects(s, world.tenants[tenant]))

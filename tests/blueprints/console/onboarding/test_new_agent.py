@@ -15,14 +15,8 @@ from restante.accounts.projects import load_projects
 from restante.members.links import create_link
 from restante.models.auth import Credential
 from restante.models.members import LinkPurpose, Role
-from tests.blueprints.console.support.browser import (
-    Browser,
-    actions,
-    device,
-    make_member,
-    poll_device,
-    signed_in,
-)
+from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
+from tests.blueprints.console.support.logins import device, poll_device
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
 from tests.support.caps import lower_caps
 from tests.support.world import Caller, World, verbs

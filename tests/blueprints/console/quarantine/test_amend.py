@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events, rejected_work, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     signed_in,
 )
-from tests.blueprints.support.assignments import settle
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.assignments import rejected_work, settle_next
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 
@@ -40,7 +41,7 @@ def test_assignment_event_cannot_be_amended(world: World, alice: Caller) -> None
 def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Caller) -> None:
     (late,), _ = (bob.publish(alice, ordering_key="k") for _ in range(2))
     for verb, more in (("reject", {"reason": "x"}), ("ack", {})):
-        settle(alice, verb, **more)
+        settle_next(alice, verb, **more)
     browser = signed_in(world)
     path = f"/events/{late['event_id']}/amend"
     browser.get(f"/events/{late['event_id']}")

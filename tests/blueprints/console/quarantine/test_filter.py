@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import audit_entries, signed_in
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 REDRIVE, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "discard"))

@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.route_requests import ADMIN
 from tests.support.world import Caller, World
 
 

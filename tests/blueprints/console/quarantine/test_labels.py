@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
-from tests.blueprints.console.quarantine.test_list import DISCARD, REDRIVE, links
 from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.pages import DISCARD, REDRIVE, links
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 

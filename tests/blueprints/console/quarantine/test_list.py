@@ -5,29 +5,15 @@ from __future__ import annotations
 import pytest
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import quarantine_events, run_bulk_jobs
 from tests.blueprints.console.support.browser import (
-    Browser,
     add_colleague,
     audit_entries,
     signed_in,
 )
+from tests.blueprints.console.support.pages import DISCARD, REDRIVE, links, read_totals
+from tests.blueprints.support.administration import run_bulk_jobs
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World, verbs
-
-REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
-
-
-def links(browser: Browser, start: str) -> list[str]:
-    """Return the page's link targets that start with the given prefix."""
-    found = [a.attributes["href"] for a in browser.page.all("a")]
-    return [href for href in found if href.startswith(start)]
-
-
-def read_totals(browser: Browser) -> dict[str, str]:
-    """Return the totals of a dry run or job, keyed by label."""
-    lists = browser.page.all("dl", **{"class": "totals"})
-    names, values = ([e for item in lists for e in item.all(tag)] for tag in ("dt", "dd"))
-    return {name.text: value.text for name, value in zip(names, values, strict=True)}
 
 
 def test_empty_quarantine_shows_an_explanation(world: World) -> None:

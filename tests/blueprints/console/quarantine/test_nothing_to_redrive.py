@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from restante.models.members import Role
-from tests.blueprints.admin.test_quarantine import ADMIN, quarantine_events
-from tests.blueprints.console.quarantine.test_list import REDRIVE, links, read_totals
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.pages import REDRIVE, links, read_totals
+from tests.blueprints.support.events import quarantine_events
+from tests.blueprints.support.route_requests import ADMIN
 from tests.support.world import Caller, World
 
 

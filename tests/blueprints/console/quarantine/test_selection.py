@@ -8,13 +8,13 @@ import pytest
 
 from restante.context import SessionTimeouts
 from restante.models.members import Member
-from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,
     make_member,
     signed_in,
 )
+from tests.blueprints.support.events import quarantine_events
 from tests.support.world import Caller, World
 
 REDRIVE, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "discard"))

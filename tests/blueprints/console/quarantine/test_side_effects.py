@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from restante.inbox.events.timeline import MAX_TIMELINE_ENTRIES
-from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
-from tests.blueprints.console.inboxes.test_stack_traces import fail_next
 from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.support.failures import fail_next
+from tests.blueprints.console.support.payloads import set_redacted_paths
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick

@@ -10,7 +10,6 @@ import pytest
 from restante.models.members import Role
 from restante_agent.types import Event, Receipt
 from restante_agent.types.decoding import decode
-from tests.blueprints.admin.test_quarantine import run_bulk_jobs
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
@@ -19,7 +18,7 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.a2a import A2AClient, answer, turn_on_a2a
-from tests.blueprints.support.administration import change, step
+from tests.blueprints.support.administration import change, run_bulk_jobs, step
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.resources import expire_by_retention
 from tests.support.databases.markers import find_marker

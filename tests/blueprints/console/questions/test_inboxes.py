@@ -10,8 +10,9 @@ import pytest
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member, signed_in
 from tests.blueprints.console.support.questions import ask, reply
-from tests.blueprints.support.administration import audited, change, faults
+from tests.blueprints.support.administration import audited, change
 from tests.blueprints.support.mcp import send
+from tests.blueprints.support.problems import pointers
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick
@@ -40,10 +41,13 @@ def test_answered_by_accepts_only_members_of_the_tenant(
     world.tenant("other", "main")
     make_member(world, "other", email="stranger@example.com")
     emails = ["ops@example.com", "stranger@example.com", "no address"]
-    assert faults(change(admin, alice, answered_by=emails)) == ["/answered_by/1", "/answered_by/2"]
-    assert faults(change(admin, alice, answered_by=emails[:1] * 101)) == ["/answered_by"]
+    assert pointers(change(admin, alice, answered_by=emails)) == [
+        "/answered_by/1",
+        "/answered_by/2",
+    ]
+    assert pointers(change(admin, alice, answered_by=emails[:1] * 101)) == ["/answered_by"]
     monkeypatch.setattr("restante.questions.answerers.MAX_INBOXES", 0)
-    assert faults(change(admin, alice, answered_by=emails[:1])) == ["/answered_by/0"]
+    assert pointers(change(admin, alice, answered_by=emails[:1])) == ["/answered_by/0"]
     assert admin.get(f"admin/agents/{alice.id}").json["answered_by"] == []
 
 

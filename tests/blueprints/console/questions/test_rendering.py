@@ -14,7 +14,7 @@ from restante.questions.tool_calls import ToolCall
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.publishing import deliver, make_source
-from tests.blueprints.console.support.questions import ask, ask_about_call, reply
+from tests.blueprints.console.support.questions import ask, ask_about_call, read_blocks, reply
 from tests.support.world import Caller, World, unknown_id
 
 TITLE = "#2 Add the <b>average</b> price"
@@ -25,10 +25,6 @@ def open_panel(person: Browser, event_id: str) -> Element:
     """Return the part of the page that is visible without opening anything."""
     assert person.get(f"/questions/{event_id}").status_code == 200
     return person.page.one("div", **{"class": "panel"})
-
-
-def read_blocks(panel: Element) -> list[tuple[str, str]]:
-    return [(block.attributes["class"].split()[1], block.raw) for block in panel.all("pre")]
 
 
 @pytest.fixture

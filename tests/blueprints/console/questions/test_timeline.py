@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import Browser, actions
+from tests.blueprints.console.support.payloads import set_redacted_paths
 from tests.blueprints.console.support.questions import ask, reply
 from tests.support.world import Caller, World
 

@@ -16,10 +16,10 @@ from restante.schedules.manage import (
     resume_schedule,
     update_schedule,
 )
-from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import audit_entries, make_member, signed_in
+from tests.blueprints.console.support.pages import alert_titles
+from tests.blueprints.console.support.payloads import IBAN, set_redacted_paths
 from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences
-from tests.blueprints.console.test_overview import alert_titles
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.quick

@@ -7,11 +7,10 @@ import pytest
 from restante.models.members import Role
 from restante.models.sources import Scheme
 from restante.sources.counts import REFUSAL_WINDOW
-from tests.blueprints.console.login.oidc.test_sudo_forms import reauthenticate
-from tests.blueprints.console.support.browser import Browser, make_member, signed_in
+from tests.blueprints.console.support.browser import Browser, make_member, reauthenticate, signed_in
+from tests.blueprints.console.support.escaping import skeleton
+from tests.blueprints.console.support.pages import alert_titles
 from tests.blueprints.console.support.publishing import deliver, make_source
-from tests.blueprints.console.test_escaping import skeleton
-from tests.blueprints.console.test_overview import alert_titles
 from tests.support.world import Caller, World, verbs
 
 NEW = "/sources/new"

@@ -1,22 +1,16 @@
-"""Simulate members' browsers and pending device logins."""
+"""Simulate members' browsers."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
+from uuid import uuid4
 
 from flask.testing import FlaskClient
 from sqlalchemy import select
 from werkzeug.test import TestResponse
 
-from restante.audit.entries import IN_PROCESS
-from restante.auth.oauth.device_flow import (
-    ANY_AGENT,
-    DeviceAuthorization,
-    poll_device_login,
-    start_device_login,
-)
 from restante.members.accounts import create_member
 from restante.members.links import create_link
 from restante.models.audit import AuditEntry
@@ -118,27 +112,6 @@ def add_colleague(world: World) -> None:
     make_member(world, email="colleague@example.com")
 
 
-def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceAuthorization:
-    """Start a device login."""
-    fields = {
-        "requested_scope": None,
-        "host": "shed",
-        "user_agent": "agent/1.4",
-        "address": "192.0.2.1",
-        **overrides,
-    }
-    started = world.state.database.run(lambda s: start_device_login(s, client, **fields))
-    assert started is not None
-    return started
-
-
-def poll_device(world: World, started: DeviceAuthorization, client: str = ANY_AGENT) -> Any:
-    """Poll a device login and return the result."""
-    return world.state.database.run(
-        lambda s: poll_device_login(s, started.device_code, client=client, audit=IN_PROCESS)
-    )
-
-
 def audit_entries(world: World) -> list[Any]:
     """Return all audit entries, oldest first."""
     return list(
@@ -151,3 +124,18 @@ def audit_entries(world: World) -> list[Any]:
 def actions(world: World) -> list[tuple[str, str]]:
     """Return the action and outcome of every audit entry."""
     return [(entry.action, entry.outcome) for entry in audit_entries(world)]
+
+
+def reauthenticate(browser: Browser, operator: Member) -> None:
+    """Reauthenticate with a new link and follow the redirect."""
+    browser.follow()
+    link = browser.world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
+    browser.send("/sign-in/again", link=str(link))
+    assert browser.answer.status_code == 303
+    browser.follow()
+
+
+def visit(world: World, path: str, tenant: str = "acme") -> Browser:
+    browser = signed_in(world, tenant=tenant, email=f"{uuid4().hex}@example.com")
+    assert browser.get(path).status_code == 200
+    return browser

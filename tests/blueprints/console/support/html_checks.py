@@ -6,6 +6,8 @@ import gzip
 import re
 from functools import cache
 
+from werkzeug.test import TestResponse
+
 from blueprints.public.static_files import GZIP_LEVEL
 from tests.blueprints.console.support.html import Element
 from tests.support.paths import ROOT
@@ -49,3 +51,8 @@ def check_style_size(page: Element) -> None:
     sheets = [item.attributes["href"] for item in page.all("link", rel="stylesheet")]
     sizes = [transfer_size(href) for href in sheets]
     assert 0 < sum(sizes) <= MAX_STYLE_BYTES, dict(zip(sheets, sizes, strict=True))
+
+
+def parse_csp(answer: TestResponse) -> dict[str, str]:
+    text = answer.headers["Content-Security-Policy"]
+    return {rule.split()[0]: rule.partition(" ")[2] for rule in map(str.strip, text.split(";"))}

@@ -7,6 +7,7 @@ from typing import Any
 from werkzeug.test import TestResponse
 
 from tests.blueprints.console.support.browser import Browser
+from tests.blueprints.console.support.html import Element
 from tests.support.world import Caller
 
 EVERY_REPORT = ["completed", "cancelled", "expired", "quarantined"]
@@ -30,3 +31,17 @@ def ask_about_call(asker: Caller, inbox: Caller, tool: str, arguments: Any, **fi
     payload = {"text": "", "proposal": arguments, "tool": tool, "folder": "/srv/shop"}
     payload |= {"diff": fields.pop("diff")} if "diff" in fields else {}
     return ask(asker, inbox, payload, **({"type": "tool.approval"} | fields))
+
+
+def request_question_inbox(agent: Caller) -> Any:
+    response = agent.post("question-inbox")
+    assert response.status_code == 200, response.text
+    return response.json
+
+
+def find_inbox(agent: Caller) -> Caller:
+    return Caller(agent.client, request_question_inbox(agent)["agent_id"], "")
+
+
+def read_blocks(panel: Element) -> list[tuple[str, str]]:
+    return [(block.attributes["class"].split()[1], block.raw) for block in panel.all("pre")]

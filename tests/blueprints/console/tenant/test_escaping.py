@@ -12,8 +12,8 @@ from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.ids import Prefix, encode_id
 from restante.models.members import Role
 from tests.blueprints.console.support.browser import Browser, make_member
+from tests.blueprints.console.support.escaping import ATTACKS, skeleton
 from tests.blueprints.console.support.html import Element
-from tests.blueprints.console.test_escaping import ATTACKS, skeleton
 from tests.support.world import World
 
 

@@ -7,9 +7,8 @@ import pytest
 
 from restante.notifications.hub import Subscription
 from tests.blueprints.support.mcp_model import Model
+from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World
-
-WhileWaiting = Callable[[Callable[[], object]], list[float]]
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.mcp.tools.conftest import WhileWaiting
 from tests.blueprints.support.mcp_model import HOSTILE, Model
+from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
 
 BY_NAME, BY_CAPABILITY = {"to": "bob"}, {"capability": "review"}

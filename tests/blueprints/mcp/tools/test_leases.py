@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.blueprints.mcp.tools.conftest import WhileWaiting
 from tests.blueprints.support import asks
 from tests.blueprints.support.mcp_model import HOSTILE, Model
+from tests.blueprints.support.waits import WhileWaiting
 from tests.support.world import Caller, World, verbs
 
 

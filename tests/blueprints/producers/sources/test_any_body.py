@@ -15,8 +15,8 @@ import pytest
 
 from restante.sources.body import DeliveryBody
 from restante.sources.schemes import SignatureCheck
-from tests.blueprints.api_common.test_body_limits import send
 from tests.blueprints.support.sources import OTHER_SECRET, SCHEMES, build_body, create_sender
+from tests.blueprints.support.wsgi import send_over_wsgi
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("alice")
@@ -59,7 +59,7 @@ def test_largest_body_is_verified_without_being_held(
     headers = sender.sign(body)
     tracemalloc.start()
     try:
-        response, _ = send(
+        response, _ = send_over_wsgi(
             world, "POST", f"/in/{sender.source_id}", body, chunked=chunked, **headers
         )
         assert tracemalloc.get_traced_memory()[1] < LARGEST / 5
@@ -105,7 +105,7 @@ def test_limit_applies_to_the_decoded_form(world: World, alice: Caller, *, chunk
         b"5% free",
     ):
         headers = sender.sign(body) | {"Content-Type": "application/x-www-form-urlencoded"}
-        send(world, "POST", f"/in/{sender.source_id}", body, chunked=chunked, **headers)
+        send_over_wsgi(world, "POST", f"/in/{sender.source_id}", body, chunked=chunked, **headers)
     form, whole, cut, plain = (event["payload"] for event in read_events(alice))
     assert (form, whole, plain) == (fields, {"text": text}, {"text": "5% free"})
     assert (cut["truncated"], cut["head"][:11]) == (True, '{"text": "长')

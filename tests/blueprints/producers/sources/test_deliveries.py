@@ -11,9 +11,15 @@ from typing import Any
 import pytest
 
 from restante.inbox.publishing.provenance import SERVER_TYPES
-from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered
+from tests.blueprints.support.callbacks import (
+    FakeReceiver,
+    decided,
+    http,
+    problem,
+    registered,
+    run_relay_once,
+)
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.sources import SCHEMES, SECRET, build_body, create_sender

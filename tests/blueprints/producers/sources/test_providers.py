@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import hmac
 import json
 import logging
-from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
@@ -19,26 +17,14 @@ from tests.blueprints.support.sources import (
     OTHER_SECRET,
     SCHEMES,
     SECRET,
-    Sender,
     build_source,
     create_sender,
+    post_delivery,
 )
 from tests.support.world import Caller, World
 
 pytestmark = pytest.mark.usefixtures("alice")
 SAMPLES = json.loads(Path(__file__).with_name("samples.json").read_text())
-
-
-def post(sender: Sender, content: object, headers: dict[str, str], secret: str = SECRET) -> object:
-    """Fill in the headers' placeholders, and return the outcome or the error's status."""
-    body = json.dumps(content).encode()
-    digest = hmac.digest(secret.encode(), body, "sha256")
-    values = {"hex": digest.hex(), "HEX": digest.hex().upper(), "token": secret}
-    values |= {"base64": b64encode(digest).decode()}
-    values |= {"basic": b64encode(f"user:{secret}".encode()).decode()}
-    filled = {name: text.format(**values) for name, text in headers.items()}
-    response = sender.post(body, filled or sender.sign(body, secret=secret))
-    return response.json.get("outcome", response.status_code)
 
 
 def test_every_preset_has_a_row_and_a_sample() -> None:
@@ -51,7 +37,9 @@ def test_preset_accepts_its_provider_and_refuses_a_forgery(
     world: World, alice: Caller, sample: dict[str, Any]
 ) -> None:
     sender, secrets = create_sender(world, sample["scheme"]), (OTHER_SECRET, SECRET, SECRET)
-    outcomes = [post(sender, sample["body"], sample["headers"], secret) for secret in secrets]
+    outcomes = [
+        post_delivery(sender, sample["body"], sample["headers"], secret) for secret in secrets
+    ]
     assert outcomes == [401, "accepted", "duplicate"]
     assert sender.post(b"{}", {}).status_code == 401
     (event,) = alice.claim()
@@ -62,10 +50,12 @@ def test_preset_accepts_its_provider_and_refuses_a_forgery(
 def test_hmac_is_read_in_each_form(world: World) -> None:
     sender = create_sender(world, "hmac", signature_header="X-Sig")
     for form in ("{hex}", "{HEX}", "sha256={hex}", "{base64}", "sha256={base64}", "HMAC {base64}"):
-        outcomes = [post(sender, form, {"X-Sig": form}, key) for key in (OTHER_SECRET, SECRET)]
+        outcomes = [
+            post_delivery(sender, form, {"X-Sig": form}, key) for key in (OTHER_SECRET, SECRET)
+        ]
         assert outcomes == [401, "accepted"]
     for form in ("", "sha256=", "{token}", "{hex:.63}", "{hex}0", "=" * 50, "\xff" * 64):
-        assert post(sender, {}, {"X-Sig": form, "Authorization": "Bearer {token}"}) == 401
+        assert post_delivery(sender, {}, {"X-Sig": form, "Authorization": "Bearer {token}"}) == 401
 
 
 def test_token_is_read_in_each_form_and_never_recorded(
@@ -75,10 +65,10 @@ def test_token_is_read_in_each_form_and_never_recorded(
     sender = create_sender(world, "token", signature_header="X-Key")
     for name in ("X-Key", "Authorization"):
         for form in ("{token}", "bearer {token}", "Basic {basic}"):
-            assert post(sender, name + form, {name: form}) == "accepted"
-            assert post(sender, {}, {name: form}, SECRET + "x") == 401
+            assert post_delivery(sender, name + form, {name: form}) == "accepted"
+            assert post_delivery(sender, {}, {name: form}, SECRET + "x") == 401
         for form in ("", "Bearer ", "Basic a", "Basic \xff", "{token:.9}", "{hex}", "x{token}"):
-            assert post(sender, {}, {name: form}) == 401
+            assert post_delivery(sender, {}, {name: form}) == 401
     assert SECRET not in f"{[vars(record) for record in caplog.records]}"
     assert SECRET not in sender.call("GET").text + alice.get("A/inbox").text
 
@@ -93,7 +83,7 @@ def test_values_come_from_headers_or_pointers(
     headers = {"Authorization": "{token}", "X-A": "built", "X-C": "Nightly"}
     for attempt, (id_, outcome) in enumerate([(1, "accepted"), (1, "duplicate"), (2, "accepted")]):
         body = {"a": "built", "b": id_, "c": "Nightly", "attempt": attempt}
-        assert post(sender, body, headers | {"X-B": str(id_)}) == outcome
+        assert post_delivery(sender, body, headers | {"X-B": str(id_)}) == outcome
         world.pass_time(160)
     assert {(e["type"], e["title"]) for e in alice.claim(limit=9)} == {("webhook.built", "Nightly")}
 
@@ -102,14 +92,19 @@ def test_values_come_from_headers_or_pointers(
 def test_equal_bodies_without_an_id_are_duplicates_for_five_minutes(world: World) -> None:
     sender = create_sender(world, "alertmanager")
     for outcome in ("accepted", "duplicate") * 2:
-        assert post(sender, {"status": "firing"}, {"Authorization": "Bearer {token}"}) == outcome
+        assert (
+            post_delivery(sender, {"status": "firing"}, {"Authorization": "Bearer {token}"})
+            == outcome
+        )
         world.pass_time(160)
 
 
 @pytest.mark.parametrize("scheme", ["token", "alertmanager", "grafana", "uptime_kuma", "gitlab"])
 def test_delivery_without_an_id_repeats_only_the_previous_one(world: World, scheme: str) -> None:
     sender, states = create_sender(world, scheme), ("down", "up", "down", "down")
-    outcomes = [post(sender, {"state": state}, {"Authorization": "{token}"}) for state in states]
+    outcomes = [
+        post_delivery(sender, {"state": state}, {"Authorization": "{token}"}) for state in states
+    ]
     assert outcomes == [*["accepted"] * 3, "duplicate"]
 
 
@@ -119,7 +114,7 @@ def test_replay_with_another_header_is_not_signed(world: World, alice: Caller, p
     # The replay must not use up the ID of the genuine delivery that follows it.
     for order, value in ((1, "a"), (1, "b"), (2, "b")):
         headers = {"X-Sig": "{hex}", "X-Value": value}
-        outcomes = [post(sender, {"order": order}, headers) for _ in range(2)]
+        outcomes = [post_delivery(sender, {"order": order}, headers) for _ in range(2)]
         assert outcomes == ["accepted", "duplicate"]
         world.pass_time(160)
     assert [event["producer"]["signed"] for event in alice.claim(limit=9)] == [True, False, True]
@@ -129,14 +124,18 @@ def test_replay_with_another_header_supersedes_nothing(world: World, alice: Call
     options = {"id_from": "X-Id", "ordering_key_pointer": "/host", "supersede_types": ["*"]}
     sender = create_sender(world, "hmac", signature_header="X-Sig", **options)
     for number, state in enumerate(("down", "up", "down")):
-        post(sender, {"host": "a", "state": state}, {"X-Sig": "{hex}", "X-Id": str(number)})
+        post_delivery(
+            sender, {"host": "a", "state": state}, {"X-Sig": "{hex}", "X-Id": str(number)}
+        )
     assert [event["payload"]["state"] for event in alice.claim()] == ["up"]
 
 
 def test_replay_with_another_unsigned_id_is_a_duplicate(world: World) -> None:
     sender, outcomes = create_sender(world, "linear"), []
     for body, id_ in ((1, "a"), (1, "b"), (1, ""), (2, "a"), (3, "b")):
-        outcomes.append(post(sender, body, {"Linear-Signature": "{hex}", "Linear-Delivery": id_}))
+        outcomes.append(
+            post_delivery(sender, body, {"Linear-Signature": "{hex}", "Linear-Delivery": id_})
+        )
         world.pass_time(3_600)
     assert outcomes == ["accepted", *["duplicate"] * 3, "accepted"]
 
@@ -177,7 +176,7 @@ def test_monitor_keeps_one_waiting_event_for_a_firing_alert(
     for number, (alert, is_up) in enumerate([(1, 0), (2, 0), (2, 0), (2, 0), (2, 1)]):
         body = {"number": number, "groupKey": alert, "status": "resolved" if is_up else "firing"}
         body |= {"monitor": {"id": alert}, "heartbeat": {"status": is_up}}
-        post(sender, body, {"Authorization": "{token}"})
+        post_delivery(sender, body, {"Authorization": "{token}"})
     events = alice.get("A/inbox").json["events"]
     assert [e["payload"]["number"] for e in events if e["status"] == "pending"] == waiting
 
@@ -185,7 +184,9 @@ def test_monitor_keeps_one_waiting_event_for_a_firing_alert(
 @pytest.mark.parametrize("header", ["Idempotency-Key", "webhook-id"])
 def test_token_source_tells_equal_bodies_apart_by_their_ids(world: World, header: str) -> None:
     sender = create_sender(world, "token")
-    outcomes = [post(sender, {}, {"Authorization": "{token}", header: key}) for key in "abab"]
+    outcomes = [
+        post_delivery(sender, {}, {"Authorization": "{token}", header: key}) for key in "abab"
+    ]
     assert outcomes == ["accepted", "accepted", "duplicate", "duplicate"]
 
 
@@ -205,7 +206,7 @@ def test_ordering_key_does_not_copy_a_redacted_field(
     admin = world.service("acme", "redactor", ["tenant:agents:write"])
     admin.call("PATCH", "admin/tenant", json={"redacted_paths": [rule]})
     body = {"groupKey": '{}:{customer="Mallory"}', "monitor": {"id": "Mallory"}}
-    post(create_sender(world, scheme), body, {"Authorization": "{token}"})
+    post_delivery(create_sender(world, scheme), body, {"Authorization": "{token}"})
     (event,) = alice.claim()
     page = signed_in(world).get(f"/events/{event['event_id']}").text
     assert ("Ordering key" in page, "Mallory" in page) == (True, is_shown)

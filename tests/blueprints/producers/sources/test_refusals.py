@@ -9,10 +9,10 @@ import pytest
 
 from restante.errors import Overloaded
 from restante.sources import refusals
-from tests.blueprints.api_common.test_body_limits import send
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
+from tests.blueprints.support.wsgi import send_over_wsgi
 from tests.support.jobs import make_job
 from tests.support.world import Caller, World, unknown_id
 
@@ -38,7 +38,9 @@ def test_oversized_body_is_413_and_counted(world: World, *, chunked: bool) -> No
     sender = create_sender(world)
     for size, status in ((LIMIT + 1, 413), (LIMIT, 200)):
         body, path = BODY.ljust(size), f"/in/{sender.source_id}"
-        response, _ = send(world, "POST", path, body, chunked=chunked, **sender.sign(body))
+        response, _ = send_over_wsgi(
+            world, "POST", path, body, chunked=chunked, **sender.sign(body)
+        )
         assert response.status_code == status
     assert sender.counts() == {"too_large": 1, "accepted": 1}
     detail = sender.call("GET").json["deliveries"]["too_large"]["last_detail"]
@@ -50,7 +52,9 @@ def test_large_body_is_not_read_without_a_source_and_a_signature(
     world: World, *, chunked: bool
 ) -> None:
     for source_id, status in ((unknown_id("src"), 404), (create_sender(world).source_id, 401)):
-        response, read = send(world, "POST", f"/in/{source_id}", bytes(100_000), chunked=chunked)
+        response, read = send_over_wsgi(
+            world, "POST", f"/in/{source_id}", bytes(100_000), chunked=chunked
+        )
         assert (response.status_code, read) == (status, 0)
 
 

@@ -25,7 +25,7 @@ from tests.end_to_end.acceptance.ssrf.listener import (
 )
 from tests.end_to_end.acceptance.ssrf.network import NAMESERVER, configure_namespace
 from tests.restante.egress.canned import PUBLIC
-from tests.restante.egress.test_vectors import CASES
+from tests.support.vectors.ssrf import CASES
 from tests.support.waiting import wait_until
 
 AT_ONCE = 18

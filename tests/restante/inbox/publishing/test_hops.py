@@ -15,7 +15,7 @@ from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, InboxSignal
 from restante.storage.transaction import Database
-from tests.restante.inbox.test_statement_counts import record_statements
+from tests.restante.inbox.statement_names import record_statements
 from tests.support.factories import AgentInbox, Tenant, make_tenant, pass_time
 
 MAX_HOPS = 3

@@ -6,7 +6,7 @@ from restante.accounts.clients import get_client
 from restante.ids import Prefix, encode_id
 from restante.models.accounts import Client, PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
-from tests.restante.reporting.test_inbox_list import member
+from tests.restante.reporting.operators import operator_of
 from tests.support.factories import AgentInbox
 
 
@@ -27,4 +27,6 @@ def load_points(
         find_agent(inbox, agent_id) if agent_id else None,
         inbox.tenant.projects[project].id if project else None,
     )
-    return inbox.run(lambda s: load_series(s, member(inbox.tenant.id), RANGES[range_name], scope))
+    return inbox.run(
+        lambda s: load_series(s, operator_of(inbox.tenant.id), RANGES[range_name], scope)
+    )

@@ -29,8 +29,8 @@ from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot
 from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now
 from restante_server.jobs.stats import record_arrivals, write_sample
+from tests.restante.reporting.operators import operator_of
 from tests.restante.reporting.stats.support import find_agent, load_points
-from tests.restante.reporting.test_inbox_list import member
 from tests.support.databases.per_worker import TestDatabase
 from tests.support.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
@@ -262,7 +262,7 @@ def test_failed_flush_keeps_its_counts(inbox: AgentInbox, monkeypatch: pytest.Mo
 
 
 def test_default_range_grows_with_the_history(inbox: AgentInbox) -> None:
-    admin, newer = member(inbox.tenant.id), inbox.tenant.agent()
+    admin, newer = operator_of(inbox.tenant.id), inbox.tenant.agent()
     publish(inbox, 1)
     chosen = []
     for hours in (0, 2, 5, 48):

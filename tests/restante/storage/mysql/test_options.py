@@ -12,33 +12,9 @@ from hypothesis import strategies as st
 from restante.storage.engine import make_engine
 from restante.storage.mysql.tls import TlsMode
 from restante.storage.url import check_database_url, parse_database_url
+from tests.support.vectors.tls_modes import MODES
 
 pytestmark = pytest.mark.quick
-
-MODES = {
-    "reconnect=true&encoding=utf8&serverTimezone=UTC": None,
-    "ssl-mode=REQUIRED": TlsMode.REQUIRED,
-    "sslMode=VERIFY_IDENTITY&enabledTLSProtocols=TLSv1.2,TLSv1.3": TlsMode.VERIFY_IDENTITY,
-    "ssl-mode=REQUIRED&ssl-ca=/ca.pem": TlsMode.VERIFY_CA,
-    "ssl_mode=preferred": TlsMode.PREFERRED,
-    "sslmode=require": TlsMode.REQUIRED,
-    "sslmode=verify-full&sslrootcert=system": TlsMode.VERIFY_IDENTITY,
-    "sslaccept=strict": TlsMode.VERIFY_IDENTITY,
-    "sslaccept=accept_invalid_certs": TlsMode.REQUIRED,
-    'ssl={"rejectUnauthorized":true}': TlsMode.VERIFY_IDENTITY,
-    "ssl=%7B%22rejectUnauthorized%22:false%7D": TlsMode.REQUIRED,
-    "ssl=true": TlsMode.VERIFY_IDENTITY,
-    "tls=true": TlsMode.VERIFY_IDENTITY,
-    "tls=skip-verify": TlsMode.REQUIRED,
-    "useSSL=true&requireSSL=false": TlsMode.REQUIRED,
-    "useSSL=true&verifyServerCertificate=true": TlsMode.VERIFY_CA,
-    "useSSL=false&allowPublicKeyRetrieval=true": TlsMode.DISABLED,
-    "ssl_ca=/ca.pem": TlsMode.VERIFY_IDENTITY,
-    "ssl_ca=/ca.pem&ssl_check_hostname=false": TlsMode.VERIFY_CA,
-    "ssl_verify_cert=true&ssl_verify_identity=true": TlsMode.VERIFY_IDENTITY,
-    "ssl_cert=/client.pem": TlsMode.REQUIRED,
-    "ssl_disabled=true": TlsMode.DISABLED,
-}
 
 
 @pytest.mark.parametrize(("query", "mode"), MODES.items())

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from restante_agent.types import EventDetail
-from tests.blueprints.console.questions.test_rendering import read_blocks
 from tests.blueprints.console.support.html import parse
+from tests.blueprints.console.support.questions import read_blocks
 from tests.sdk.python.harness.test_approvals import Questions
 from tests.sdk.python.harness.workstation import Workstation
 from tests.support.waiting import wait_until

@@ -13,7 +13,7 @@ from restante.storage.mysql.tls import TlsMode
 from restante_agent.errors import ConfigurationError
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.mysql_options import build_connect_args
-from tests.restante.storage.mysql.test_options import MODES
+from tests.support.vectors.tls_modes import MODES
 
 SERVER_ONLY = ("enabledTLSProtocols", "allowPublicKeyRetrieval")
 

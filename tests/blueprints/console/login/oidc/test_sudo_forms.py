@@ -9,12 +9,17 @@ from sqlalchemy import select
 
 from blueprints.api_common.auth import find_access
 from blueprints.console.common.guard import find_sudo_form
-from restante.members.links import create_link
-from restante.models.members import FormDraft, LinkPurpose, Member, Role
+from restante.models.members import FormDraft, Member, Role
 from restante.permissions.roles import RULES
-from tests.blueprints.console.support.browser import Browser, actions, make_member, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    make_member,
+    reauthenticate,
+    signed_in,
+)
 from tests.blueprints.console.support.oidc_visitor import Visitor, invited
-from tests.blueprints.console.test_csrf import CONSOLE, placeholder_url, routes
+from tests.blueprints.support.all_routes import CONSOLE, list_rules, placeholder_url
 from tests.support.world import World, verbs
 
 INVITE = "/members/invite"
@@ -41,15 +46,6 @@ def stale_browser(world: World, operator: Member) -> Browser:
     browser.get(INVITE)
     world.pass_time(601)
     return browser
-
-
-def reauthenticate(browser: Browser, operator: Member) -> None:
-    """Reauthenticate with a new link and follow the redirect."""
-    browser.follow()
-    link = browser.world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
-    browser.send("/sign-in/again", link=str(link))
-    assert browser.answer.status_code == 303
-    browser.follow()
 
 
 def test_form_is_restored_after_reauthentication(
@@ -163,7 +159,9 @@ def test_every_sudo_form_has_a_label(world: World) -> None:
     }
     with world.app.app_context():
         labelled = {
-            rule.rule for rule, _ in routes(world, "POST") if find_sudo_form(placeholder_url(rule))
+            rule.rule
+            for rule, _ in list_rules(world, "POST")
+            if find_sudo_form(placeholder_url(rule))
         }
     # A consent is not saved. The admin returns to the page that names the client and its hosts.
     sensitive.remove("/consent/<draft_id>")
