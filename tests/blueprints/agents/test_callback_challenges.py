@@ -1,4 +1,4 @@
-"""Tests for the callback challenge cases CH-01 to CH-12, through the API."""
+"""Tests for the callback challenge, through the API."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ def challenge_response_body(sent: dict[str, Any], secret: str = SECRET) -> bytes
         pytest.param(
             lambda sent: http(json.dumps({"challenge_response": sent["challenge"]}).encode()),
             "signature",
-            id="CH-01",
+            id="echoed challenge",
         ),
-        pytest.param(right(), None, id="CH-02"),
+        pytest.param(right(), None, id="correct"),
         pytest.param(
             lambda sent: http(
                 json.dumps(
@@ -53,30 +53,32 @@ def challenge_response_body(sent: dict[str, Any], secret: str = SECRET) -> bytes
                 ).encode()
             ),
             "signature",
-            id="CH-03",
+            id="truncated",
         ),
         *(
             pytest.param(
                 lambda sent, status=status: http(challenge_response_body(sent), status=status),
                 "status",
-                id=f"CH-05-{status}",
+                id=f"status {status}",
             )
             for status in (201, 202, 500)
         ),
         pytest.param(
-            lambda sent: http(challenge_response_body(sent) + b" " * 10_000_000), "body", id="CH-06"
+            lambda sent: http(challenge_response_body(sent) + b" " * 10_000_000),
+            "body",
+            id="oversized body",
         ),
         pytest.param(
             lambda sent: http(
                 gzip.compress(challenge_response_body(sent)), fields="Content-Encoding: gzip\r\n"
             ),
             "body",
-            id="CH-08",
+            id="compressed body",
         ),
         pytest.param(
             lambda sent: http(challenge_response_body(sent, OTHER_TENANT_SECRET)),
             "signature",
-            id="CH-09",
+            id="secret of another tenant",
         ),
     ],
 )
@@ -89,7 +91,7 @@ def test_only_a_correct_challenge_response_is_accepted(
     assert resp.json.get("reason") == reason
 
 
-def test_ch_04_response_to_an_earlier_challenge_fails(
+def test_response_to_an_earlier_challenge_fails(
     fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     fake_receiver.receiver.answering = lambda _: http(b"no")
@@ -99,16 +101,14 @@ def test_ch_04_response_to_an_earlier_challenge_fails(
     assert callback_agent.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"
 
 
-def test_ch_07_slow_response_is_unreachable(
-    fake_receiver: FakeReceiver, callback_agent: Caller
-) -> None:
+def test_slow_response_is_unreachable(fake_receiver: FakeReceiver, callback_agent: Caller) -> None:
     """The timeout covers the whole call. The egress tests check it with a real socket."""
     fake_receiver.receiver.failing = FailureCause.TIMEOUT
     resp = register(callback_agent)
     assert (resp.status_code, resp.json["reason"]) == (422, "unreachable")
 
 
-def test_ch_09_other_tenants_secret_on_the_same_url_fails(
+def test_other_tenants_secret_on_the_same_url_fails(
     world: World, fake_receiver: FakeReceiver, callback_agent: Caller
 ) -> None:
     world.tenant("rival", "main")
@@ -118,7 +118,7 @@ def test_ch_09_other_tenants_secret_on_the_same_url_fails(
     assert register(callback_agent).json["reason"] == "signature"
 
 
-def test_ch_10_only_the_challenge_is_sent_before_approval(
+def test_only_the_challenge_is_sent_before_approval(
     fake_receiver: FakeReceiver, callback_agent: Caller, ci: Caller
 ) -> None:
     ci.publish(callback_agent)
@@ -127,9 +127,7 @@ def test_ch_10_only_the_challenge_is_sent_before_approval(
     assert [body["type"] for body in fake_receiver.receiver.bodies] == ["callback_challenge"]
 
 
-def test_ch_11_changed_url_is_unverified(
-    fake_receiver: FakeReceiver, callback_agent: Caller
-) -> None:
+def test_changed_url_is_unverified(fake_receiver: FakeReceiver, callback_agent: Caller) -> None:
     callback_id = registered(callback_agent)
     fake_receiver.receiver.failing = FailureCause.CONNECT
     path = f"A/callbacks/{callback_id}"
@@ -141,7 +139,7 @@ def test_ch_11_changed_url_is_unverified(
     assert (current["status"], current["challenged_at"]) == ("challenge_failed", None)
 
 
-def test_ch_12_invalid_certificate_is_unreachable(world: World, callback_agent: Caller) -> None:
+def test_invalid_certificate_is_unreachable(world: World, callback_agent: Caller) -> None:
     """The egress tests check which certificates are invalid."""
     call_out_to(world, Receiver(failing=FailureCause.TLS))
     assert register(callback_agent).json["reason"] == "unreachable"

@@ -30,7 +30,7 @@ HTML = {"Accept": "text/html"}
 
 
 @pytest.mark.slow
-def test_wu_037_every_route_enforces_role_permissions(world: World) -> None:
+def test_every_route_enforces_role_permissions(world: World) -> None:
     """Request every route signed out and in each role, with a valid token and unknown IDs."""
     browsers = {
         role: signed_in(
@@ -83,7 +83,7 @@ def test_permission_denied_is_a_problem_response_in_the_api(world: World) -> Non
     assert actual["request_id"]
 
 
-def test_wu_038_hidden_forms_are_also_refused(world: World) -> None:
+def test_hidden_forms_are_also_refused(world: World) -> None:
     """A platform admin submits forms that the console does not show to that role."""
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
@@ -94,7 +94,7 @@ def test_wu_038_hidden_forms_are_also_refused(world: World) -> None:
     assert not [a for a, outcome in actions(world) if a.startswith("device") and outcome == "done"]
 
 
-def test_wu_039_session_of_another_tenant_returns_404(world: World) -> None:
+def test_session_of_another_tenant_returns_404(world: World) -> None:
     world.tenant("rival")
     mine = signed_in(world)
     theirs = signed_in(world, tenant="rival", email="r@example.com")
@@ -120,7 +120,7 @@ def test_disabled_member_loses_access_immediately(world: World) -> None:
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE", "PATCH", "FOO", "post", "TRACE", "OPTIONS"])
-def test_wu_041_other_methods_are_refused(world: World, method: str) -> None:
+def test_other_methods_are_refused(world: World, method: str) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for path in ("/device/approve", "/sign-out", "/account"):
         response = browser.ask(method, path, headers=HTML)
@@ -129,7 +129,7 @@ def test_wu_041_other_methods_are_refused(world: World, method: str) -> None:
     assert browser.get("/account").status_code == 200
 
 
-def test_wu_041_method_override_is_ignored(world: World) -> None:
+def test_method_override_is_ignored(world: World) -> None:
     browser = signed_in(world)
     good = {"csrf": browser.token(), "_method": "POST"}
     headers = {"X-HTTP-Method-Override": "POST", **HTML}
@@ -138,7 +138,7 @@ def test_wu_041_method_override_is_ignored(world: World) -> None:
     assert browser.get("/account").status_code == 200
 
 
-def test_wu_041_head_has_the_same_access_checks_as_get(world: World) -> None:
+def test_head_has_the_same_access_checks_as_get(world: World) -> None:
     for path in ("/account", "/device"):
         nobody = Browser(world)
         assert nobody.ask("HEAD", path).status_code == nobody.get(path).status_code == 303
@@ -164,7 +164,7 @@ def test_wu_041_head_has_the_same_access_checks_as_get(world: World) -> None:
         "/device%00",
     ],
 )
-def test_wu_042_non_canonical_paths_return_404(world: World, path: str) -> None:
+def test_non_canonical_paths_return_404(world: World, path: str) -> None:
     # the test client itself would take a path that begins with two slashes for a host
     raw = {"PATH_INFO": path} if path.startswith("//") else {}
     response = signed_in(world).get(path.lstrip("/"), headers=HTML, environ_overrides=raw)
@@ -188,11 +188,11 @@ def test_wu_042_non_canonical_paths_return_404(world: World, path: str) -> None:
         "/static/",
     ],
 )
-def test_wu_043_files_outside_static_are_not_served(world: World, path: str) -> None:
+def test_files_outside_static_are_not_served(world: World, path: str) -> None:
     assert world.client.get(path).status_code == 404, path
 
 
-def test_wu_048_session_and_device_actions_are_audited(world: World) -> None:
+def test_session_and_device_actions_are_audited(world: World) -> None:
     """Each action or refusal writes one entry with the actor, address and request ID."""
     who = make_member(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
@@ -236,7 +236,7 @@ def test_wu_048_session_and_device_actions_are_audited(world: World) -> None:
     assert stolen.get("/account").status_code == 303
 
 
-def test_wu_048_failed_sign_in_is_audited(world: World) -> None:
+def test_failed_sign_in_is_audited(world: World) -> None:
     browser = Browser(world)
     who = make_member(world)
     browser.signs_in(who)
@@ -257,7 +257,7 @@ def test_wu_048_failed_sign_in_is_audited(world: World) -> None:
     assert secret not in repr(audit_entries(world))
 
 
-def test_wu_051_no_route_modifies_the_audit_log(world: World) -> None:
+def test_no_route_modifies_the_audit_log(world: World) -> None:
     """The export is the only audit route that accepts an unsafe method."""
     for rule, method in list_rules(world, "POST", "PUT", "PATCH", "DELETE"):
         assert "audit" not in rule.rule or rule.rule == "/audit/export", (method, rule.rule)

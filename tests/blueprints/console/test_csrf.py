@@ -26,7 +26,7 @@ from tests.support.world import World, verbs
 UNSAFE = ("POST", "PUT", "PATCH", "DELETE")
 
 
-def test_wu_001_htmx_request_needs_a_csrf_token(world: World) -> None:
+def test_htmx_request_needs_a_csrf_token(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, world.agent("acme", "a", verbs("main")).id)
     before = dump_tables(world, "restante_audit_entry", "restante_audit_chain")
@@ -37,7 +37,7 @@ def test_wu_001_htmx_request_needs_a_csrf_token(world: World) -> None:
     assert actions(world)[-1] == ("request.refuse", "refused")
 
 
-def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
+def test_csrf_token_is_bound_to_one_session(world: World) -> None:
     """Tokens of other members, other browsers and ended sessions are rejected."""
     who = make_member(world)
     mine, other = signed_in(world, who), signed_in(world, email="b@example.com")
@@ -79,7 +79,7 @@ def test_planted_cookie_does_not_choose_the_csrf_token(world: World) -> None:
     assert browser.post("/sign-out", {"csrf": csrf_token(planted)}).status_code == 403
 
 
-def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
+def test_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
     who = make_member(world)
     secret = world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
     browser = Browser(world)
@@ -90,7 +90,7 @@ def test_wu_002_pre_login_token_is_invalid_after_sign_in(world: World) -> None:
 
 
 @pytest.mark.slow
-def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
+def test_every_unsafe_route_requires_a_token(world: World) -> None:
     """Console routes need a CSRF token. Other routes ignore cookies and need their own credentials."""
     browser = signed_in(world)
     tried = 0
@@ -130,7 +130,7 @@ def test_wu_003_every_unsafe_route_requires_a_token(world: World) -> None:
     ],
     ids=str,
 )
-def test_wu_004_cross_site_form_is_refused_despite_valid_token(
+def test_cross_site_form_is_refused_despite_valid_token(
     world: World, headers: dict[str, str]
 ) -> None:
     browser = signed_in(world)
@@ -142,7 +142,7 @@ def test_wu_004_cross_site_form_is_refused_despite_valid_token(
 
 
 @pytest.mark.slow
-def test_wu_005_get_and_head_change_nothing(world: World) -> None:
+def test_get_and_head_change_nothing(world: World) -> None:
     role = Role.TENANT_ADMIN
     browser = signed_in(world, role=role)
     device(world, world.agent("acme", "a", verbs("main")).id)
@@ -193,7 +193,7 @@ def test_wu_005_get_and_head_change_nothing(world: World) -> None:
         "",
     ],
 )
-def test_wu_012_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> None:
+def test_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> None:
     browser, who = Browser(world), make_member(world)
     response = browser.get("/sign-in", query_string={"next": wanted})
     assert response.status_code == 200
@@ -203,7 +203,7 @@ def test_wu_012_sign_in_ignores_unsafe_next_url(world: World, wanted: str) -> No
 
 
 @pytest.mark.parametrize("wanted", ["/device", "/device?user_code=BCDFG-HJKLM&x=%20", "/account"])
-def test_wu_012_sign_in_follows_a_local_next_url(world: World, wanted: str) -> None:
+def test_sign_in_follows_a_local_next_url(world: World, wanted: str) -> None:
     browser = Browser(world)
     browser.get("/sign-in", query_string={"next": wanted})
     begun = browser.signs_in(make_member(world))
@@ -212,7 +212,7 @@ def test_wu_012_sign_in_follows_a_local_next_url(world: World, wanted: str) -> N
     assert browser.cookie("restante-next") is None
 
 
-def test_wu_012_redirects_never_leave_the_console(world: World) -> None:
+def test_redirects_never_leave_the_console(world: World) -> None:
     """Neither the Referer header nor the URL can cause an external redirect."""
     browser = Browser(world)
     for path in ("//evil.example/account", "/account?next=//evil.example", "/device?user_code=%5C"):
@@ -225,7 +225,7 @@ def test_wu_012_redirects_never_leave_the_console(world: World) -> None:
     assert out.headers["Location"] == "/signed-out"
 
 
-def test_wu_040_unknown_form_fields_are_ignored(world: World) -> None:
+def test_unknown_form_fields_are_ignored(world: World) -> None:
     rival_tenant = world.tenant("rival", "main")
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))

@@ -40,7 +40,7 @@ def assert_safe_error_page(browser: Browser, status: int) -> None:
     assert not [word for word in INTERNAL_STRINGS if word in response.text]
 
 
-def test_wu_044_500_page_shows_only_the_request_id(
+def test_500_page_shows_only_the_request_id(
     world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -55,7 +55,7 @@ def test_wu_044_500_page_shows_only_the_request_id(
     assert f"request_id={browser.answer.headers['X-Request-Id']}" in caplog.text
 
 
-def test_wu_044_4xx_pages_reveal_no_internals(world: World) -> None:
+def test_4xx_pages_reveal_no_internals(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/nowhere", headers=HTML)
     assert_safe_error_page(browser, 404)
@@ -69,7 +69,7 @@ def test_wu_044_4xx_pages_reveal_no_internals(world: World) -> None:
 
 
 @pytest.mark.parametrize("lost", [True, False], ids=["lost connection", "no slot"])
-def test_wu_044_database_outage_returns_a_503_page(
+def test_database_outage_returns_a_503_page(
     world: World, monkeypatch: pytest.MonkeyPatch, *, lost: bool
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -87,14 +87,14 @@ def test_wu_044_database_outage_returns_a_503_page(
     assert int(browser.answer.headers["Retry-After"]) >= 1
 
 
-def test_wu_044_there_is_no_debugger(world: World) -> None:
+def test_there_is_no_debugger(world: World) -> None:
     for path in ("/console", "/?__debugger__=yes&cmd=resource&f=debugger.js", "/.env"):
         response = world.client.get(path, headers=HTML)
         assert "debugger" not in response.text
     assert world.client.get("/console").status_code == 404
 
 
-def test_wu_045_debug_stays_off(
+def test_debug_stays_off(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FLASK_DEBUG", "1")
@@ -107,7 +107,7 @@ def test_wu_045_debug_stays_off(
     assert response.status_code == 303
 
 
-def test_wu_046_invalid_device_codes_run_the_same_queries(
+def test_invalid_device_codes_run_the_same_queries(
     world: World, record_statements: Callable[[], Any]
 ) -> None:
     """Neither the page nor its timing may reveal why a code is invalid."""
@@ -129,7 +129,7 @@ def test_wu_046_invalid_device_codes_run_the_same_queries(
 
 
 @pytest.mark.parametrize("length", [10**9, 17 * 1024])
-def test_wu_047_oversized_form_is_rejected_unread(world: World, length: int) -> None:
+def test_oversized_form_is_rejected_unread(world: World, length: int) -> None:
     class Endless(io.RawIOBase):
         read_bytes = 0
 
@@ -168,7 +168,7 @@ def test_wu_047_oversized_form_is_rejected_unread(world: World, length: int) -> 
         (b"\xff\xfe\x00", "text/plain; charset=nonsense", 403),
     ],
 )
-def test_wu_047_malformed_form_is_rejected(
+def test_malformed_form_is_rejected(
     world: World, data: str | bytes, content_type: str, expected: int
 ) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
@@ -177,7 +177,7 @@ def test_wu_047_malformed_form_is_rejected(
     assert response.mimetype == "text/html"
 
 
-def test_wu_031_binary_device_code_returns_404(world: World) -> None:
+def test_binary_device_code_returns_404(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     token = browser.token()
     for typed in ("%00", "%ff%fe", "%ed%a0%80", "%ef%bb%bf", "%1f%8b%08", "a%0d%0ab"):

@@ -44,7 +44,7 @@ def pages(world: World, browser: Browser, *, text: str, agent: str) -> dict[str,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_wu_027_untrusted_text_is_escaped(world: World, attack: str) -> None:
+def test_untrusted_text_is_escaped(world: World, attack: str) -> None:
     """Hostile and harmless text must produce the same elements and attributes."""
     skeletons = []
     for name, text in (("harmless", "harmless"), (attack[:100], attack)):
@@ -87,12 +87,12 @@ def test_wu_027_untrusted_text_is_escaped(world: World, attack: str) -> None:
         ("x" * 300, "x" * 200 + "…"),
     ],
 )
-def test_wu_029_invisible_characters_are_shown_as_escapes(text: str, shown: str) -> None:
+def test_invisible_characters_are_shown_as_escapes(text: str, shown: str) -> None:
     page = parse(str(untrusted(text)))
     assert page.one("bdi").children == [shown]
 
 
-def test_wu_029_untrusted_names_are_bidi_isolated(world: World) -> None:
+def test_untrusted_names_are_bidi_isolated(world: World) -> None:
     """Each name has its own `bdi` element, so right-to-left text cannot reorder its neighbours."""
     dock = world.agent("acme", "שלום", verbs("main"))
     browser = signed_in(world, role=Role.TENANT_ADMIN)
@@ -103,7 +103,7 @@ def test_wu_029_untrusted_names_are_bidi_isolated(world: World) -> None:
     assert {"acme", "שלום", "מארח", "תוכנה"} <= set(isolated)
 
 
-def test_wu_030_device_description_is_truncated(world: World) -> None:
+def test_device_description_is_truncated(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host="h" * 100_000, user_agent="u" * 1_000_000)
     browser.get("/device")
@@ -112,7 +112,7 @@ def test_wu_030_device_description_is_truncated(world: World) -> None:
     assert [len(run) for run in re.findall("h{20,}|u{20,}", browser.answer.text)] == [80, 120]
 
 
-def test_wu_032_untrusted_text_cannot_inject_headers(world: World) -> None:
+def test_untrusted_text_cannot_inject_headers(world: World) -> None:
     attack = 'x"\r\nHX-Redirect: //evil.example'
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host=attack, user_agent=attack)
@@ -132,7 +132,7 @@ def test_wu_032_untrusted_text_cannot_inject_headers(world: World) -> None:
     )
 
 
-def test_wu_050_audit_reason_is_a_single_line(world: World) -> None:
+def test_audit_reason_is_a_single_line(world: World) -> None:
     host = "x\n2026-01-01 admin deleted tenant \x1b[31m\u2028"
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     waiting = device(world, host=host)
@@ -144,7 +144,7 @@ def test_wu_050_audit_reason_is_a_single_line(world: World) -> None:
     assert entry.reason == "x 2026-01-01 admin deleted tenant [31m at 192.0.2.1"
 
 
-def test_wu_049_secrets_are_absent_from_pages_and_audit_log(world: World) -> None:
+def test_secrets_are_absent_from_pages_and_audit_log(world: World) -> None:
     """Check the session cookie and the device's codes."""
     who = make_member(world, role=Role.TENANT_ADMIN)
     browser = Browser(world)

@@ -46,7 +46,7 @@ def sample_responses(world: World) -> Iterator[tuple[str, TestResponse]]:
 PUBLIC = ("/", "/api/docs", "/problems", "/problems/not-found", "/static/css/base.css")
 
 
-def test_wu_018_csp_allows_only_same_origin_resources(world: World) -> None:
+def test_csp_allows_only_same_origin_resources(world: World) -> None:
     seen = dict(sample_responses(world))
     seen |= {path: world.client.get(path) for path in PUBLIC}
     del seen["/api/docs"]  # tests/blueprints/public/test_reference.py checks its exact policy.
@@ -61,8 +61,8 @@ def test_wu_018_csp_allows_only_same_origin_resources(world: World) -> None:
         assert "unsafe" not in response.headers["Content-Security-Policy"], name
 
 
-def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
-    """No inline style, handler or script, and nothing that is loaded from elsewhere (WU-028, WU-052)."""
+def test_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
+    """No inline style, handler or script, and nothing that is loaded from elsewhere."""
     for name, response in sample_responses(world):
         if response.status_code == 303 or not response.data or response.mimetype != "text/html":
             continue
@@ -91,20 +91,20 @@ def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
             assert box.attributes["id"] in named, name
 
 
-def test_wu_019_csp_has_no_nonce(world: World) -> None:
+def test_csp_has_no_nonce(world: World) -> None:
     """Inline code is never allowed, so no nonce is needed."""
     for name, response in sample_responses(world):
         assert "nonce" not in response.headers["Content-Security-Policy"], name
 
 
-def test_wu_020_pages_cannot_be_framed(world: World) -> None:
+def test_pages_cannot_be_framed(world: World) -> None:
     seen = {**dict(sample_responses(world)), **{path: world.client.get(path) for path in PUBLIC}}
     for name, response in seen.items():
         assert response.headers.getlist("X-Frame-Options") == ["DENY"], name
         assert parse_csp(response)["frame-ancestors"] == "'none'", name
 
 
-def test_wu_021_standard_security_headers_are_set(world: World) -> None:
+def test_standard_security_headers_are_set(world: World) -> None:
     seen = {**dict(sample_responses(world)), **{path: world.client.get(path) for path in PUBLIC}}
     for name, response in seen.items():
         assert response.headers.getlist("X-Content-Type-Options") == ["nosniff"], name
@@ -121,13 +121,13 @@ class TestOnHttps:
     def settings(self) -> dict[str, object]:
         return {"public_url": "https://inbox.example.com"}
 
-    def test_wu_021_hsts_is_sent_on_https(self, world: World) -> None:
+    def test_hsts_is_sent_on_https(self, world: World) -> None:
         browser = signed_in(world, role=Role.TENANT_ADMIN)
         for path in ("/account", "/device", "/nowhere", *PUBLIC):
             answer = browser.get(path, headers=HTML)
             assert answer.headers["Strict-Transport-Security"].startswith("max-age=31536000"), path
 
-    def test_wu_035_wrong_host_returns_421_with_the_public_url(self, world: World) -> None:
+    def test_wrong_host_returns_421_with_the_public_url(self, world: World) -> None:
         browser = signed_in(world, role=Role.TENANT_ADMIN)
         for host in ("evil.example", "inbox.example.com.evil.example", "inbox.example.com:444"):
             for path in ("/device", "/sign-in", "/sign-in?next=/device", "/account"):
@@ -139,7 +139,7 @@ class TestOnHttps:
         assert browser.get("/device", base_url="https://INBOX.example.com:443").status_code == 200
 
 
-def test_wu_022_pages_send_no_cors_headers(world: World) -> None:
+def test_pages_send_no_cors_headers(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for origin in ("https://evil.example", "null"):
         for path in ("/account", "/device", "/sign-in", "/static/css/base.css"):
@@ -154,20 +154,20 @@ def test_wu_022_pages_send_no_cors_headers(world: World) -> None:
         assert "Access-Control-Allow-Credentials" not in response.headers
 
 
-def test_wu_023_pages_are_not_cached(world: World) -> None:
+def test_pages_are_not_cached(world: World) -> None:
     for name, response in sample_responses(world):
         assert response.headers.getlist("Cache-Control") == ["no-store"], name
         assert "ETag" not in response.headers, name
 
 
-def test_wu_024_responses_vary_on_htmx_and_cookie(world: World) -> None:
+def test_responses_vary_on_htmx_and_cookie(world: World) -> None:
     for name, response in sample_responses(world):
         assert {"HX-Request", "Cookie"} <= {
             part.strip() for part in response.headers["Vary"].split(",")
         }, name
 
 
-def test_wu_036_untrusted_forwarded_headers_are_ignored(world: World) -> None:
+def test_untrusted_forwarded_headers_are_ignored(world: World) -> None:
     fields = {
         "X-Forwarded-Host": "evil.example",
         "X-Forwarded-Proto": "https",

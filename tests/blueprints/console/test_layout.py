@@ -67,7 +67,7 @@ def test_stylesheets_stay_within_the_size_limit(world: World, path: str) -> None
     check_style_size(browser.page)
 
 
-def test_wu_052_vendored_files_match_published_hashes(world: World) -> None:
+def test_vendored_files_match_published_hashes(world: World) -> None:
     """The hashes come from the npm package and include its licence."""
     for name, digest in VENDORED.items():
         assert hashlib.sha256((STATIC / name).read_bytes()).hexdigest() == digest, name
@@ -113,7 +113,7 @@ def test_theme_choice_is_saved_in_a_cookie(world: World) -> None:
     assert {"HttpOnly", "SameSite=Lax", "Path=/"} <= set(cookie.split("; "))
 
 
-def test_wu_018_csp_allows_only_same_origin_scripts(world: World) -> None:
+def test_csp_allows_only_same_origin_scripts(world: World) -> None:
     browser = signed_in(world)
     for path in PAGES:
         rules = parse_csp(browser.get(path))
@@ -121,7 +121,7 @@ def test_wu_018_csp_allows_only_same_origin_scripts(world: World) -> None:
         assert rules["default-src"] == "'none'"
 
 
-def test_wu_053_htmx_config_disables_unsafe_features(world: World) -> None:
+def test_htmx_config_disables_unsafe_features(world: World) -> None:
     """Eval, script tags, injected styles and the history cache are off."""
     text = (STATIC.parent / "templates/console/layout/base.html").read_text()
     found = re.search(r"name=\"htmx-config\"\s+content='([^']+)'", text)

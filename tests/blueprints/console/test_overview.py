@@ -137,7 +137,7 @@ def test_grouped_alert_links_to_a_filtered_sorted_list(
         assert found == ["alice", "bob"]
 
 
-def test_wu_039_overview_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
+def test_overview_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x")
     bob.publish(alice)
     world.tenant("rival", "main")

@@ -102,7 +102,7 @@ def test_disabling_updates_the_same_live_fragments(
     assert "disabled" in after["summary"].text.lower() + after["notices"].text
 
 
-def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:
+def test_polling_does_not_extend_the_session(world: World) -> None:
     browser, headers = signed_in(world), {"HX-Trigger": "poll", "HX-Request": "true"}
     world.pass_time(SessionTimeouts().idle.total_seconds() / 2)
     assert browser.get("/quarantine", headers=headers).status_code == 200

@@ -118,7 +118,7 @@ BROKEN = [
 ]
 
 
-def test_wu_035_045_047_malformed_or_misdirected_requests_are_refused(served: LiveServer) -> None:
+def test_malformed_or_misdirected_requests_are_refused(served: LiveServer) -> None:
     host = urlsplit(served.url).netloc.encode()
     for line, more, expected in BROKEN:
         parts = [line, b"Host: " + host, b"Connection: close", more + b"\r\n"]
@@ -144,7 +144,7 @@ PROXY_HEADERS = [
 ]
 
 
-def test_wu_036_proxy_headers_do_not_change_the_response(served: LiveServer) -> None:
+def test_proxy_headers_do_not_change_the_response(served: LiveServer) -> None:
     """The request comes from loopback, like one forwarded by a local proxy."""
     host = urlsplit(served.url).netloc
 

@@ -74,7 +74,6 @@ def audited(database: TestDatabase) -> list[tuple[str, str]]:
 def test_key_is_published_before_and_after_its_signing_period(
     database: TestDatabase, keys: TokenKeys
 ) -> None:
-    """JO-104."""
     old = signing_kid(database, keys)
     (new,) = rotate(database).created
     assert signing_kid(database, keys) == old

@@ -135,7 +135,7 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(world: World, admin: Brow
     assert "No active sessions." in admin.page.text
 
 
-def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser) -> None:
+def test_members_of_other_tenants_return_404(world: World, admin: Browser) -> None:
     world.tenant("rival", "main")
     theirs = make_member(world, "rival", email="r@example.com")
     platform = make_member(world, None, role=Role.PLATFORM_ADMIN, email="p@example.com")
@@ -150,7 +150,7 @@ def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser
     assert "r@example.com" not in admin.answer.text
 
 
-def test_wu_038_operator_cannot_view_or_change_members(world: World, manager: Member) -> None:
+def test_operator_cannot_view_or_change_members(world: World, manager: Member) -> None:
     browser = signed_in(world)
     form = {"csrf": browser.token()}
     for path in ("/members", f"/members/{manager.public_id}", "/members/invite"):

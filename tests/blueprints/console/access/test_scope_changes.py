@@ -121,7 +121,7 @@ def test_only_adding_scopes_requires_recent_authentication(setup: ScopeSetup) ->
     assert "agent:main:claim" not in setup.held()
 
 
-def test_wu_038_member_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
+def test_member_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
     other = signed_in(setup.world, email="o@example.com")
     other.get("/scopes")
     assert "read, claim, publish" in other.page.text
@@ -134,7 +134,7 @@ def test_wu_038_member_can_view_but_not_change_scopes(setup: ScopeSetup) -> None
     assert "agent:main:claim" in setup.held()
 
 
-def test_wu_039_agents_of_other_tenants_return_404(setup: ScopeSetup) -> None:
+def test_agents_of_other_tenants_return_404(setup: ScopeSetup) -> None:
     setup.world.tenant("rival", "main")
     rival = signed_in(setup.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     before = actions(setup.world)

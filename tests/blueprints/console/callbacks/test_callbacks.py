@@ -290,7 +290,7 @@ def test_suspending_and_rejecting_need_no_recent_authentication(setup: CallbackS
         assert setup.row(callback_id).status == status
 
 
-def test_wu_038_member_can_view_but_not_change_callbacks(setup: CallbackSetup) -> None:
+def test_member_can_view_but_not_change_callbacks(setup: CallbackSetup) -> None:
     callback_id = registered(setup.agent)
     other = signed_in(setup.world, email="o@example.com")
     other.get(f"/callbacks/{callback_id}")
@@ -302,7 +302,7 @@ def test_wu_038_member_can_view_but_not_change_callbacks(setup: CallbackSetup) -
     assert setup.row(callback_id).status == "pending_approval"
 
 
-def test_wu_039_callbacks_of_other_tenants_return_404(setup: CallbackSetup) -> None:
+def test_callbacks_of_other_tenants_return_404(setup: CallbackSetup) -> None:
     one = registered(setup.agent)
     setup.world.tenant("rival", "main")
     rival = signed_in(setup.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

@@ -147,7 +147,7 @@ def test_cancelling_claimed_work_asks_the_agent_to_stop(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
-def test_wu_039_assignments_of_other_tenants_return_404(
+def test_assignments_of_other_tenants_return_404(
     world: World, alice: Caller, bob: Caller, role: Role
 ) -> None:
     assignment_id = assign(bob, alice)["assignment_id"]

@@ -38,7 +38,7 @@ def test_list_counts_members_and_posts(world: World, alice: Caller, bob: Caller)
     check_style_size(browser.page)
 
 
-def test_wu_027_room_names_are_escaped(world: World, alice: Caller) -> None:
+def test_room_names_are_escaped(world: World, alice: Caller) -> None:
     create_room(alice)
     browser = signed_in(world)
     browser.get("/rooms")
@@ -48,7 +48,7 @@ def test_wu_027_room_names_are_escaped(world: World, alice: Caller) -> None:
     assert [item.tag for item in browser.page.all("th", scope="row")[0]] == before
 
 
-def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller) -> None:
+def test_list_excludes_other_tenants(world: World, alice: Caller) -> None:
     create_room(alice)
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

@@ -251,9 +251,7 @@ def test_creating_credentials_requires_recent_authentication(
     assert ("credential.create", "done") not in actions(world)[-3:]
 
 
-def test_wu_038_member_can_view_tabs_but_not_change_credentials(
-    world: World, alice: Caller
-) -> None:
+def test_member_can_view_tabs_but_not_change_credentials(world: World, alice: Caller) -> None:
     browser = signed_in(world)
     for name in TABS:
         open_tab(browser, alice, name)
@@ -269,9 +267,7 @@ def test_wu_038_member_can_view_tabs_but_not_change_credentials(
         assert platform.get(f"/inboxes/{alice.id}/{name}").status_code == 403, name
 
 
-def test_wu_039_agents_of_other_tenants_return_404(
-    world: World, admin: Browser, alice: Caller
-) -> None:
+def test_agents_of_other_tenants_return_404(world: World, admin: Browser, alice: Caller) -> None:
     alice.call("PUT", "A/memory/main/k", json={"value": 1})
     open_tab(admin, alice, "credentials")
     credential = admin.page.one("tbody").all("code")[0].text

@@ -106,7 +106,7 @@ def test_removal_needs_reason_and_name_and_blocks_publishing(
     assert len([item for item in audit_entries(world) if item.action == "agent.remove"]) == 1
 
 
-def test_wu_039_removal_is_denied_to_other_tenants_and_members(
+def test_removal_is_denied_to_other_tenants_and_members(
     world: World, alice: Caller, admin: Browser
 ) -> None:
     world.tenant("rival", "main")

@@ -164,7 +164,7 @@ def test_numbers_are_shown_as_they_were_received() -> None:
     assert format_json(b"\xff") == "\\xff"
 
 
-def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Caller) -> None:
+def test_large_payload_is_truncated(world: World, alice: Caller, bob: Caller) -> None:
     (event,) = bob.publish(alice, payload={"type": "large", "text": "<&" * 100_000})
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
@@ -178,7 +178,7 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
+def test_event_fields_are_escaped(world: World, attack: str) -> None:
     """Hostile and harmless field values must produce the same elements."""
     shapes, published = [], []
     agents = {name: world.agent("acme", name, verbs("main")) for name in ("harmless", "hostile")}
@@ -214,9 +214,7 @@ def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
     assert shapes[0] == shapes[1]
 
 
-def test_wu_039_events_of_other_tenants_return_404(
-    world: World, alice: Caller, bob: Caller
-) -> None:
+def test_events_of_other_tenants_return_404(world: World, alice: Caller, bob: Caller) -> None:
     (event,) = quarantine_events(alice, bob, "x")
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

@@ -155,7 +155,7 @@ def test_page_reports_when_scan_limit_is_reached(
 
 
 @pytest.mark.slow
-def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
+def test_list_excludes_other_tenants(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

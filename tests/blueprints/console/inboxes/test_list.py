@@ -208,7 +208,7 @@ def test_admin_can_pause_resume_disable_and_enable(
     assert len(alice.claim()) == 1
 
 
-def test_wu_038_operator_cannot_pause_or_disable(world: World, alice: Caller) -> None:
+def test_operator_cannot_pause_or_disable(world: World, alice: Caller) -> None:
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}")
     assert not [b for b in browser.page.buttons() if b.startswith(("Pause", "Disable"))]
@@ -219,7 +219,7 @@ def test_wu_038_operator_cannot_pause_or_disable(world: World, alice: Caller) ->
 
 
 @pytest.mark.slow
-def test_wu_039_inboxes_of_other_tenants_return_404(world: World, alice: Caller) -> None:
+def test_inboxes_of_other_tenants_return_404(world: World, alice: Caller) -> None:
     world.tenant("rival", "main")
     service = world.service("acme", "ci", ["tenant:events:publish"])
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

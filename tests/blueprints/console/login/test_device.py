@@ -71,7 +71,7 @@ def test_device_is_reviewed_approved_and_logs_in(
     assert entry.request_id == browser.answer.headers["X-Request-Id"]
 
 
-def test_jo_081_link_shows_the_request_without_approving(
+def test_link_shows_the_request_without_approving(
     world: World, browser: Browser, agent: Caller
 ) -> None:
     waiting = device(world, agent.id)
@@ -135,9 +135,7 @@ def test_repeated_submit_keeps_the_first_decision(
     assert colleague.heading == "Code not found"
 
 
-def test_jo_082_all_invalid_codes_get_the_same_page(
-    world: World, browser: Browser, agent: Caller
-) -> None:
+def test_all_invalid_codes_get_the_same_page(world: World, browser: Browser, agent: Caller) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "dock-tablet", verbs("main"))
     foreign, over, decided = device(world, rival.id), device(world, agent.id), device(world)
@@ -172,9 +170,7 @@ def normalize_page(browser: Browser, code: str) -> str:
 
 
 @pytest.mark.slow
-def test_jo_080_ten_wrong_codes_trigger_rate_limit(
-    world: World, browser: Browser, agent: Caller
-) -> None:
+def test_ten_wrong_codes_trigger_rate_limit(world: World, browser: Browser, agent: Caller) -> None:
     waiting = device(world, agent.id)
     for _ in range(10):
         assert submit_code(browser, WRONG_CODE).answer.status_code == 404

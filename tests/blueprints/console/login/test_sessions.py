@@ -26,7 +26,7 @@ def is_cookie_valid(browser: Browser, cookie: str) -> bool:
     return thief.get("/account").status_code == 200
 
 
-def test_wu_013_sign_in_always_starts_a_new_session(world: World) -> None:
+def test_sign_in_always_starts_a_new_session(world: World) -> None:
     who = make_member(world)
     browser = Browser(world)
     planted = "rsts_" + "a" * 43
@@ -47,7 +47,7 @@ def flags(header: str) -> set[str]:
     return {part.strip().lower() for part in header.split(";")[1:]}
 
 
-def test_wu_014_cookie_flags_on_loopback(world: World) -> None:
+def test_cookie_flags_on_loopback(world: World) -> None:
     browser = Browser(world)
     browser.get("/device?user_code=X")
     browser.get(browser.answer.headers["Location"])
@@ -70,7 +70,7 @@ class TestOnHttps:
     def settings(self) -> dict[str, object]:
         return {"public_url": "https://inbox.example.com"}
 
-    def test_wu_014_cookies_use_the_host_prefix(self, world: World) -> None:
+    def test_cookies_use_the_host_prefix(self, world: World) -> None:
         browser = Browser(world)
         browser.get("/sign-in?next=/device")
         given = browser.answer.headers.getlist("Set-Cookie")
@@ -85,7 +85,7 @@ class TestOnHttps:
             assert {"secure", "httponly", "samesite=lax", "path=/"} <= flags(header), header
             assert "domain" not in header.lower()
 
-    def test_wu_014_cookie_without_host_prefix_is_ignored(self, world: World) -> None:
+    def test_cookie_without_host_prefix_is_ignored(self, world: World) -> None:
         """Another host of the domain can plant one; it cannot plant a `__Host-` one."""
         browser = signed_in(world, role=Role.TENANT_ADMIN)
         kept = browser.client.get_cookie(f"__Host-{SESSION}", domain="inbox.example.com")
@@ -95,7 +95,7 @@ class TestOnHttps:
         assert other.get("/account").status_code == 303
 
 
-def test_wu_015_signing_out_ends_the_session_on_the_server(world: World) -> None:
+def test_signing_out_ends_the_session_on_the_server(world: World) -> None:
     browser = signed_in(world)
     kept = str(browser.cookie())
     assert browser.post("/sign-out", {"csrf": browser.token()}).status_code == 303
@@ -104,7 +104,7 @@ def test_wu_015_signing_out_ends_the_session_on_the_server(world: World) -> None
     assert actions(world)[-1] == ("session.end", "done")
 
 
-def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
+def test_one_or_all_other_sessions_can_be_ended(world: World) -> None:
     who = make_member(world)
     here, there, elsewhere, nowhere = (signed_in(world, who) for _ in range(4))
     stranger = signed_in(world, email="b@example.com")
@@ -153,7 +153,7 @@ def test_session_list_shows_browser_address_and_times(world: World) -> None:
     assert [time.attributes["datetime"][-1] for time in browser.page.all("time")] == ["Z", "Z"]
 
 
-def test_wu_016_sessions_have_idle_and_absolute_timeouts(world: World) -> None:
+def test_sessions_have_idle_and_absolute_timeouts(world: World) -> None:
     browser = signed_in(world)
     for _ in range(36):
         world.pass_time(19 * 60)
@@ -171,7 +171,7 @@ def test_wu_016_sessions_have_idle_and_absolute_timeouts(world: World) -> None:
     assert long.get("/account").status_code == 303, "the absolute timeout is 12 hours"
 
 
-def test_wu_017_htmx_request_without_session_redirects_the_page(world: World) -> None:
+def test_htmx_request_without_session_redirects_the_page(world: World) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     kept = str(browser.cookie())
     browser.post("/sign-out", {"csrf": browser.token()})
@@ -183,7 +183,7 @@ def test_wu_017_htmx_request_without_session_redirects_the_page(world: World) ->
         assert "Location" not in response.headers
 
 
-def test_wu_026_history_restore_requires_a_session(world: World) -> None:
+def test_history_restore_requires_a_session(world: World) -> None:
     restoring = {"HX-History-Restore-Request": "true", "HX-Request": "true"}
     response = Browser(world).get("/account", headers=restoring)
     assert (response.status_code, response.headers["Location"]) == (303, "/sign-in?next=/account")
@@ -191,7 +191,7 @@ def test_wu_026_history_restore_requires_a_session(world: World) -> None:
     assert page.text.startswith("<!doctype html>")
 
 
-def test_wu_025_pages_are_not_cached_after_sign_out(world: World) -> None:
+def test_pages_are_not_cached_after_sign_out(world: World) -> None:
     """With `no-store`, the Back button has to request the page again."""
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for path in ("/account", "/device"):

@@ -15,7 +15,7 @@ from tests.support.world import Caller, World
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
-def test_wu_039_events_of_other_tenants_are_not_amended(
+def test_events_of_other_tenants_are_not_amended(
     world: World, alice: Caller, bob: Caller, role: Role
 ) -> None:
     ids = quarantine_events(alice, bob, "x")

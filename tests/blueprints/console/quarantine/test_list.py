@@ -217,7 +217,7 @@ def test_events_are_paginated_and_filtered(world: World, alice: Caller, bob: Cal
     assert browser.get("/quarantine/events?page=forged").status_code == 404
 
 
-def test_wu_039_causes_and_jobs_of_other_tenants_return_404(
+def test_causes_and_jobs_of_other_tenants_return_404(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     ids = quarantine_events(alice, bob, "x")

@@ -160,14 +160,12 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     "text",
     ["=1+1", "+1", "-1", "@SUM(A1)", "\t=1", "\r=1", " =1", "\uff1d1", "=cmd|' /C calc'!A0"],
 )
-def test_wu_033_csv_cells_cannot_be_formulas(text: str) -> None:
+def test_csv_cells_cannot_be_formulas(text: str) -> None:
     assert escape_csv_cell(text) == f"'{text}"
     assert escape_csv_cell(f"a{text}") == f"a{text}"
 
 
-def test_wu_033_export_is_safe_for_spreadsheets(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_export_is_safe_for_spreadsheets(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 3)
     hostile = '=HYPERLINK("//evil.example";"x"), a'
     add_entries(world, *"abcdefg", hostile)
@@ -193,7 +191,7 @@ def test_wu_033_export_is_safe_for_spreadsheets(
     assert audit_entries(world)[-1].reason == "as jsonl: action agent.pause"
 
 
-def test_wu_034_export_is_per_tenant_bounded_and_ends_with_session(
+def test_export_is_per_tenant_bounded_and_ends_with_session(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "EXPORT_BATCH_SIZE", 2)

@@ -64,7 +64,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
 
 
 @pytest.mark.slow
-def test_wu_027_untrusted_text_is_escaped_on_tenant_pages(world: World) -> None:
+def test_untrusted_text_is_escaped_on_tenant_pages(world: World) -> None:
     """Hostile and harmless text must produce the same elements and attributes."""
     harmless = [f"harmless {number:02}" for number in range(len(ATTACKS))]
     plain, attacked = (

@@ -208,7 +208,7 @@ def test_admin_pages_pass_markup_and_size_checks(world: World, admin: Browser, c
         check_style_size(admin.page)
 
 
-def test_wu_038_member_has_read_only_access(world: World, ci: Caller) -> None:
+def test_member_has_read_only_access(world: World, ci: Caller) -> None:
     browser = signed_in(world)
     for path in ("/projects", "/projects/main", "/services", f"/services/{ci.id}"):
         assert browser.get(path).status_code == 200, path
@@ -244,7 +244,7 @@ def test_sensitive_actions_redirect_to_reauthentication(world: World, ci: Caller
     assert len(audit_entries(world)) == before
 
 
-def test_wu_039_services_of_other_tenants_return_404(world: World) -> None:
+def test_services_of_other_tenants_return_404(world: World) -> None:
     world.tenant("rival", "theirs")
     theirs = world.service("rival", "ci", ["tenant:events:publish"])
     agent = world.agent("acme", "mine", verbs("main"))
